@@ -66,9 +66,30 @@ _ROLES = frozenset({"agent_id", "actor_id", "from", "to", "owner", "author", "ap
 """The fields of events that hold the id of an agent."""
 
 
+def concerned(kind: str, payload: Mapping[str, Any], actor: str | None = None) -> set[str]:
+    """Returns whom an event concerns: the ``actor`` whose action has caused it, and the agents that it names.
+
+    A module names an agent by its id anywhere in what it emits, so some of what is returned may be no agent.
+    """
+    found = [actor, *[payload[role] for role in _ROLES & payload.keys()]]
+    if kind == MODULE_EMITTED:
+        said = payload["payload"]
+        inner = [*said.values()] if isinstance(said, dict) else [said]  # names of fields are no agents
+        for value in inner:  # which grows meanwhile
+            if isinstance(value, dict | list):
+                inner += [*value, *value.values()] if isinstance(value, dict) else value
+        found += inner
+    return {name for name in found if isinstance(name, str) and len(name) < 64}  # as ids are
+
+
+def actors_of(block: Mapping[str, Any]) -> dict[str, str]:
+    """Returns who has signed the actions of a block, by their ids."""
+    return {outcome["id"]: outcome["actor"] for outcome in block.get("outcomes", ())}
+
+
 @dataclass(frozen=True)
 class EventFilter:
-    """Which events somebody wants: those of some kinds, and what an agent did or met with; all when neither is said."""
+    """Which events somebody wants: those of some kinds, and what concerns an agent; all when neither is said."""
 
     kinds: tuple[str, ...] = ()
     agent: str | None = None
@@ -89,17 +110,18 @@ class EventFilter:
         names = {kind[:-1].rpartition(".")[0] + "." if kind.endswith("*") else kind for kind in self.kinds}
         return frozenset() if "." in names else frozenset(names), frozenset(filter(None, [self.agent]))
 
-    def takes(self, event: Mapping[str, Any]) -> bool:
-        """True for an event of a block that is wanted."""
+    def takes(self, event: Mapping[str, Any], actor: str | None = None) -> bool:
+        """True for an event of a block that is wanted; an action of ``actor`` has caused it."""
         if self.kinds and not Event.from_json(event).is_one_of(self.kinds):
             return False
-        return self.agent is None or any(event["payload"].get(role) == self.agent for role in _ROLES)
+        return self.agent is None or self.agent in concerned(event["kind"], event["payload"], actor)
 
     def block(self, block: dict[str, Any]) -> dict[str, Any] | None:
         """Returns a block with the wanted events and the actions that caused them, None when it has no such events."""
         if not self.kinds and self.agent is None:
             return block
-        events = [event for event in block["events"] if self.takes(event)]
+        actors = actors_of(block)
+        events = [event for event in block["events"] if self.takes(event, actors.get(event["caused_by"]))]
         causes = {event["caused_by"] for event in events}
         outcomes = [outcome for outcome in block.get("outcomes", ()) if outcome["id"] in causes]
         return {**block, "events": events, "outcomes": outcomes} if events else None
@@ -108,15 +130,14 @@ class EventFilter:
 EVERYTHING = EventFilter()
 
 
-def index_of(events: Iterable[tuple[str, Any]]) -> tuple[dict[str, list[int]], dict[str, list[int]]]:
-    """Returns the places of events, of each of which the kind and the payload is given, by their ``EventKeys``."""
+def index_of(events: Iterable[tuple[str, Any, str | None]]) -> tuple[dict[str, list[int]], dict[str, list[int]]]:
+    """Returns the places of events, of each of which kind, payload and actor are given, by their ``EventKeys``."""
     names, agents = dict[str, list[int]](), dict[str, list[int]]()
-    for place, (kind, payload) in enumerate(events):
+    for place, (kind, payload, actor) in enumerate(events):
         for key in _beginnings(kind) if kind != MODULE_EMITTED else _beginnings(kind) + _beginnings(payload["kind"]):
             names.setdefault(key, []).append(place)
-        for role in _ROLES & payload.keys():
-            if isinstance(payload[role], str):
-                agents.setdefault(payload[role], []).append(place)
+        for agent in concerned(kind, payload, actor):
+            agents.setdefault(agent, []).append(place)
     return names, agents
 
 

@@ -370,6 +370,7 @@ class Node:
             validator=self.validator,
             stopping=self.stopping,
             only_observes=self.config.only_observes,
+            actions_per_agent=lambda: self.settings_file.content.gateway.actions_per_agent,
         )
         self.pool = MempoolPersistence(
             PoolFile(Path(self.config.data_folder) / POOL, self.config.world_id, files=files),

@@ -397,6 +397,9 @@ class GatewaySpec(FollowerSpec):
     #: How many actions a client address may submit to a node. Each action of a request counts; reading, and what
     #: governance has signed, does not. No limit when absent.
     rate_limit: RateLimitSpec | None = None
+    #: Actions a second that a node takes from one agent, from whatever address; as many at once. Only what the agent
+    #: has signed counts. No limit when absent.
+    actions_per_agent: Annotated[int, integer(1, MAX_RATE), Unfilled()] = 0
     #: Show the world in browsers, at the root of each gateway. True when absent.
     page: Annotated[bool, Unfilled()] = True
     #: Names, beside localhost, under which browsers on one machine reach the gateway, such as aurora.test. On

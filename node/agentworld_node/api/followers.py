@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from agentworld_client.events import EVERYTHING, EventFilter, index_of
+from agentworld_client.events import EVERYTHING, EventFilter, actors_of, index_of
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.api.limits import MAX_HEIGHT
 from agentworld_node.async_tools import rest
@@ -32,8 +32,9 @@ class BlockText:
 
     def __init__(self, block: dict[str, Any]):
         self.height = int(block["height"])
-        self.keys = index_of((event["kind"], event["payload"]) for event in block["events"])
         self._events: list[dict[str, Any]] = block["events"]
+        actors = actors_of(block)
+        self.keys = index_of((one["kind"], one["payload"], actors.get(one["caused_by"])) for one in self._events)
         self._outcomes: list[dict[str, Any]] = block["outcomes"]
         self._head = _encoded({**block, "outcomes": [], "events": []}).removesuffix('[],"events":[]}')
         self._outcomes_of = defaultdict[str, list[int]](list)
@@ -57,7 +58,8 @@ class BlockText:
             for index, keys in zip(self.keys, wanted.keys, strict=True):
                 if keys:
                     events = {place for key in keys for place in index.get(key, ())}
-            events = sorted(place for place in events if wanted.takes(self._events[place]))
+            # Those that are found by an agent concern it.
+            events = sorted(place for place in events if wanted.takes(self._events[place], wanted.agent))
             if not events:
                 return None
             causes = {self._events[place]["caused_by"] for place in events}

@@ -13,7 +13,7 @@ import dataclasses
 import logging
 import time
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from agentworld_client.clock import monotonic_ms, unix_ms, world_ms
 from agentworld_core.codec import decode, encode
@@ -28,6 +28,7 @@ from agentworld_core.errors import (
     MalformedEncoding,
     NotAvailable,
     NotFound,
+    RateLimited,
     TooLarge,
     Unsupported,
     WrongWorld,
@@ -35,6 +36,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Receipt
 from agentworld_core.ordering.mempool import RETRY_AFTER_MS, Mempool, Waiting
+from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.peer_scores import PeerScores
 from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor
 from agentworld_node.async_tools import offload, rest
@@ -96,6 +98,7 @@ class GatewayRole:
     validator: ValidatorRole
     stopping: asyncio.Event
     only_observes: bool = False
+    actions_per_agent: Callable[[], int] = lambda: 0
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, "action")
@@ -104,6 +107,7 @@ class GatewayRole:
         self._dropped: OrderedDict[str, AgentWorldError] = OrderedDict()
         self._waiters = Waiters(WAITING_ACTIONS)
         self._gossip = GossipQueue()
+        self._rates: RateLimiter | None = None
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Listens to gossip and repeats what this node took, until the task group ends."""
@@ -131,6 +135,8 @@ class GatewayRole:
                 continue
             try:
                 verdict = verdicts[id(action)] if id(action) in verdicts else refusal or _dropped()
+                if verdict is None and source and action.actor_id not in no_room:
+                    self._count(action, no_room)
                 waiting = self._take(action, verdict, source=source and f"client {source}", no_room=no_room)
                 results.append(Accepted(waiting))
             except AgentWorldError as refused:
@@ -143,6 +149,18 @@ class GatewayRole:
             self.validator.work_changed()
             await self._publish(fresh)
         return results
+
+    def _count(self, action: ActionEnvelope, no_room: NoRoom) -> None:
+        """Counts a checked action for its agent, who has ``no_room`` when it is too fast."""
+        if not (rate := self.actions_per_agent()):
+            return
+        if self._rates is None or self._rates.limit.per_second != rate:
+            self._rates = RateLimiter(RateLimit(per_second=rate, burst=rate))
+        who, now_ms = f"{action.actor_id} {action.public_key.hex()}", monotonic_ms()  # anybody may sign for a new id
+        if not self._rates.take(who, now_ms=now_ms):
+            wait_ms = max(1, self._rates.wait_ms(who, now_ms=now_ms))
+            says, remedy = f"{action.actor_id} may submit {rate} actions a second", f"send it again after {wait_ms} ms"
+            no_room[action.actor_id] = RateLimited(says, remedy=remedy, retry_after_ms=wait_ms)
 
     async def wait_committed(self, results: Sequence[SubmitResult], *, seconds: float) -> list[SubmitResult]:
         """Returns the results as they are when all pooled actions are settled, or after so many seconds."""

@@ -60,7 +60,8 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
             world.put(data for name, data in execution.blobs.items() if name not in own)
         put_parts(world, bundle, results, receipts)
         if execution is not None:  # else it is noted when somebody looks for events
-            events = index_of((event.kind, event.payload) for event in execution.events)
+            actors = {action.action_id: action.actor_id for action in bundle.batch.actions}
+            events = index_of((event.kind, event.payload, actors.get(event.caused_by)) for event in execution.events)
             world.note_events([(block.height, events)])
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.events import Event
+from agentworld_client.events import Event, EventFilter
 from agentworld_core.codec import encode_value
 
 CAUGHT = {"module_id": "lake", "trace_id": "1", "kind": "lake.caught", "payload": {"fish": 5}}
@@ -28,3 +28,21 @@ def test_events_of_modules_are_like_those_of_the_kernel(kind: str, payload: Any,
     assert event.is_one_of([name])
     assert event.is_one_of([kind])
     assert not event.is_one_of(["lake.sold", "agent"])
+
+
+@pytest.mark.parametrize(
+    ("said", "actor", "is_heard"),
+    [
+        ({"fish": 5}, "ada", True),
+        ({"fish": 5}, "bob", False),
+        ({"seller": "ada"}, "bob", True),
+        ({"crew": [{"name": "ada"}]}, None, True),
+        ({"shares": {"ada": 3}}, None, True),
+        ("ada", None, True),
+        ({"ada": 3, "note": "ada was here"}, None, False),
+    ],
+)
+def test_an_agent_hears_what_it_has_caused_and_what_modules_say_about_it(said: Any, actor: Any, is_heard: bool) -> None:
+    event = {"kind": "module.emitted", "caused_by": "a" if actor else "", "payload": {**CAUGHT, "payload": said}}
+    block = {"events": [event], "outcomes": [{"id": "a", "actor": actor}] if actor else []}
+    assert EventFilter(agent="ada").block(block) == (block if is_heard else None)

@@ -2455,6 +2455,13 @@ spec:
                         format: int32
                         minimum: 1
                         maximum: 1000000
+                  actionsPerAgent:
+                    description: Actions a second that a node takes from one agent, from whatever address; as many at once.
+                      Only what the agent has signed counts. No limit when absent.
+                    type: integer
+                    format: int32
+                    minimum: 1
+                    maximum: 1000000
                   page:
                     description: Show the world in browsers, at the root of each gateway. True when absent.
                     type: boolean

@@ -116,7 +116,7 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
 
     block = {
         "height": 1,
-        "outcomes": [{"id": "a", "ok": True}, {"id": "b", "ok": True}, {"id": "a", "ok": False}],
+        "outcomes": [{"id": name, "actor": "bob", "ok": ok} for name, ok in (("a", True), ("b", True), ("a", False))],
         "events": [
             event("module.emitted", "a", {"kind": "lake.fish.caught", "payload": {"agent": "ada"}}),
             event("module.emitted", "b", {"kind": "lake", "payload": None}),
@@ -125,7 +125,7 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
     }
     text = BlockText(block)
     for kinds in ("lake", "lake.*", "lake.fish.*", "lake.fish.c*", "la*", "module.emitted", "module.*", "fish.*", "."):
-        for who in (None, "ada"):
+        for who in (None, "ada", "bob"):
             wanted = EventFilter.of(kinds, who)
             shown = text.of(wanted)
             assert (None if shown is None else json.loads(shown)) == wanted.block(block), wanted

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_node.api import limits
+from agentworld_node.gateway import gateway
 from tests.unit.node.material import registrations, revocation, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, get
 
@@ -154,3 +156,21 @@ async def test_a_client_of_ours_keeps_to_the_rate_by_itself(alone: MemoryWorld) 
         receipts = await client.submit(actions, wait=True)
     assert [(receipt["action_id"], receipt["ok"]) for receipt in receipts] == [(one.action_id, True) for one in actions]
     assert node.node.metrics.total("agentworld_actions_refused_total") > 0
+
+
+async def test_an_agent_has_a_limit_of_its_own_which_only_its_signature_uses_up(
+    alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = [1_000_000]
+    monkeypatch.setattr(gateway, "monotonic_ms", lambda: now[0])
+    alone.material.write_settings({"gateway": {"actionsPerAgent": 2}})
+    (node,) = await alone.start("g0")
+    (ada, bob), (first, other) = registrations(2)
+    moves = [ada.act("agent.move", {"to": [step, 0]}) for step in range(3)]
+    forged = dataclasses.replace(moves[2], signature=bytes(64))
+    results = await several(node, [first, forged, forged, *moves[:2], other, bob.act("agent.move", {"to": [1, 1]})])
+    codes = [result.get("status") or result["error"]["code"] for result in results]
+    assert codes == ["pooled", "invalid_signature", "invalid_signature", "pooled", "rate_limited", "pooled", "pooled"]
+    assert results[4]["error"]["retry_after_ms"] == 500
+    now[0] += 500
+    assert [await status(node, action) for action in moves] == [202, 202, 429], "what it has is not counted again"
