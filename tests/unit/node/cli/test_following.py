@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.sentences import SENTENCES, UNTOLD
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_node.cli.following import _COLOURS, _SENTENCES, _UNTOLD, sentence
+from agentworld_node.cli.following import _COLOURS, sentence
 
 
 @pytest.mark.parametrize(
@@ -50,4 +51,4 @@ def test_events_are_told_in_words_or_as_they_are(kind: str, payload: Any, says: 
 
 
 def test_only_events_that_there_are_have_words() -> None:
-    assert {*_SENTENCES, *_COLOURS, *_UNTOLD} <= set(EVENT_KINDS)
+    assert {*SENTENCES, *_COLOURS, *UNTOLD} <= set(EVENT_KINDS)

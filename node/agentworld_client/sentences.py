@@ -1,0 +1,53 @@
+"""Events in words, for the command line, for models, and through ``hack/generate-wire-docs`` for the page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+SENTENCES = {
+    "agent.registered": "[{agent_id} ]joined at {position}",
+    "agent.moved": "[{agent_id} ]moved to {to}",
+    "object.created": "[{owner} ]made [the object ]{object_id}: {data}",
+    "object.updated": "[{owner} ]changed [the object ]{object_id}: {data}",
+    "message.sent": "[{from} ]wrote to {to}: {body}",
+    "mailbox.cleared": "[{agent_id} ]cleared the messages {first} to {last}",
+    "action.rejected": "[{actor_id} was ]refused: {reason}[ ({code})]",
+    "action.taken": "[{actor_id} did ]{kind} {payload}",
+    "action.overridden": "a module made {kind} {payload} of what {actor_id} did",
+    "resources.charged": "[{actor_id} ]paid {cost}",
+    "resources.granted": "{agent_id} got {amount} {kind}",
+    "directory.scheduled": "directory {epoch} counts from height {effective_height}",
+    "module.call_failed": "[module ]{module_id} failed: {detail}[ ({code})]",
+    "module.emitted": "[module {module_id}: ]{kind} {payload}",
+    "module.state_updated": "module {module_id} changed its state",
+    "module.activated": "[module ]{module_id} {version} is in force",
+    "module.deactivated": "[module ]{module_id} is switched off: {reason}",
+    "module.rolled_back": "[module ]{module_id} is {to_version} again: {reason}",
+    "rule.decided": "module {module_id} says {verdict}: {notes}",
+    "artifact.put": "sent one of {count} parts of a module[, {artifact}]",
+    "proposal.created": "[{author} ]made proposal {proposal}",
+    "proposal.shadowed": "tried proposal {proposal}: {report}",
+    "proposal.approved": "[{approver} ]approved proposal {proposal}",
+    "proposal.applied": "applied proposal {proposal}",
+    "proposal.rejected": "[{by} ]rejected proposal {proposal}: {reason}",
+}
+"""What stands in brackets is left out on the page, which has a column for who did it."""
+
+UNTOLD = ("step.started", "step.beat", "nonces.used", "module.state_updated", "module.rows_changed", "artifact.put")
+"""Events that come with every block or action, and the code of modules: they are told only when they are asked for."""
+
+
+def in_words(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
+    """Returns an event in words where there are some for its kind, else kind and payload.
+
+    ``text`` gets the name and the value of each field, and returns how it is written.
+    """
+    if kind in SENTENCES and isinstance(payload, Mapping):
+        if kind == "module.rolled_back" and not payload.get("to_version"):
+            payload = {**payload, "to_version": "nothing"}
+        with suppress(KeyError):  # an event of another version has other fields
+            words = SENTENCES[kind].replace("[", "").replace("]", "")
+            return words.format_map({name: text(name, value) for name, value in payload.items()})
+    return f"{kind} {text('', payload)}"
