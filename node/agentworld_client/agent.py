@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager
+from collections import Counter
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, overload
 
 from agentworld_client import keys
 from agentworld_client.agent_keys import kept
@@ -19,7 +20,7 @@ from agentworld_client.gateway import SHORTEST_PAUSE, GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import Unauthorized
+from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import AGENT_REGISTER, MAILBOX_CLEAR
@@ -99,7 +100,7 @@ class ConnectedAgent:
         """Yields what happens, from a height on (default: the next block); goes on by itself after a restart.
 
         ``kind`` leaves out others, and may be several, or end with ``*``; ``agent`` leaves out what that agent has
-        neither done nor met with. Without ``follow`` it ends with the newest block.
+        not caused and what does not name it. Without ``follow`` it ends with the newest block.
         """
         kinds = () if kind == "*" else (kind,) if isinstance(kind, str) else tuple(kind) or ("",)  # none is no event
         newest = None if follow else await self.client.tip()
@@ -119,15 +120,16 @@ class ConnectedAgent:
         for entry in await self.client.state_entries(prefix):
             last, mail = int(entry["key"].removeprefix(prefix)), entry["value"]
             yield Message(last, mail["from"], mail["body"], mail["tick"])
-        await self._clear(last)
+        await self.clear_mailbox(last)
         async for event in self.events(1 if tip is None else tip.height + 1, kind=MESSAGE_SENT, agent=self.id):
             mail = event.payload
             if mail["to"] == self.id and mail["sequence"] > last:
                 last = mail["sequence"]
                 yield Message(last, mail["from"], mail["body"], event.height)
-                await self._clear(last)
+                await self.clear_mailbox(last)
 
-    async def _clear(self, last: int) -> None:
+    async def clear_mailbox(self, last: int) -> None:
+        """Removes the messages up to a number from the mailbox, as far as they are there."""
         if last:
             try:
                 await self.act(MAILBOX_CLEAR, up_to=last)
@@ -136,23 +138,55 @@ class ConnectedAgent:
                     raise
 
 
+_Key = Ed25519Signer | Path | str | None
+
+
+@overload
+def connect(
+    gateway: str | None = None, *, key: _Key = None, agent: str, patience: float = 300.0
+) -> AbstractAsyncContextManager[ConnectedAgent]: ...
+@overload
+def connect(
+    gateway: str | None = None, *, key: _Key = None, agents: Iterable[str], patience: float = 300.0
+) -> AbstractAsyncContextManager[list[ConnectedAgent]]: ...
 @asynccontextmanager
 async def connect(
-    gateway: str | None = None, *, key: Ed25519Signer | Path | str | None = None, agent: str, patience: float = 300.0
-) -> AsyncIterator[ConnectedAgent]:
+    gateway: str | None = None,
+    *,
+    key: _Key = None,
+    agent: str | None = None,
+    agents: Iterable[str] | None = None,
+    patience: float = 300.0,
+) -> AsyncIterator[Any]:
     """Connects an agent with its world, through one gateway or several with commas between their addresses.
 
     ``gateway`` is that of the variable AGENTWORLD_GATEWAY, or of this machine, unless it is given; ``key`` the file of
     the agent's private key, or else one that is made and kept for the next time. For ``patience`` seconds everything is
     tried again when no gateway answers, as long as a world may take to restart; only when the connection is made, ten
-    seconds are enough.
+    seconds are enough. With ``agents`` in the place of ``agent`` it gives a list of them, who share one client.
     """
+    names = names_of(agent, agents)
     signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
-    async with GatewayClient(gateway or os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY) as client:
+    url = gateway or os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
+    # Each may listen and wait for a receipt at once; but many systems let a program open 1,024 files only.
+    async with GatewayClient(url, connections=min(100 + 2 * len(names), 900)) as client:
         genesis = await client.genesis()
         client.patience = patience
-        signer = signer or kept(agent, genesis)
-        yield ConnectedAgent(client, Agent(signer, world_id=genesis.world_id, actor_id=agent))
+        found = [
+            ConnectedAgent(client, Agent(signer or kept(name, genesis), world_id=genesis.world_id, actor_id=name))
+            for name in names
+        ]
+        yield found if agent is None else found[0]
+
+
+def names_of(agent: str | None, agents: Iterable[str] | None) -> list[str]:
+    """Returns the ids that ``connect`` is given in one way or the other."""
+    if (agent is None) == (agents is None) or isinstance(agents, str):
+        raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
+    names = [*(agents or ())] if agent is None else [agent]
+    if twice := [name for name, count in Counter(names).items() if count > 1]:
+        raise InvalidField("is named twice", field="agent", value=twice[0])
+    return names
 
 
 async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any]:

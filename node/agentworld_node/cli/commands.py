@@ -27,6 +27,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "head": ("head", "Show the newest block"),
         "follow": ("following", "Show what happens, block by block"),
         "events": ("following", "Print what has happened as a table"),
+        "mcp": ("models", "Let language models live in a world, by the Model Context Protocol"),
     },
     "Audit a world": {
         "observe": ("observing", "Watch a world from anywhere, with one address and the hash of its genesis"),
@@ -39,6 +40,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "directory": ("directories", "Who could sign at which height, with the proof"),
         "audit": ("audit_log", "A node's log of accepted and refused keys"),
         "evidence": ("evidence", "Proofs that a validator voted twice"),
+        "records": ("models", "Check records of what models read and did against the ledger"),
         "revocations": ("revocations", "See whether all validators know which keys are revoked"),
     },
     "Change its rules": {

@@ -1,0 +1,266 @@
+"""A world as a language model lives in it: what its agent sees, in short texts that do not grow with the world.
+
+Whatever comes from the state or from an event goes through ``quoted``. So what agents write stands in quotes on one
+line, and all that stands outside of quotes is said by the world.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import json
+import math
+import unicodedata
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.documents import document
+from agentworld_client.events import Event, actors_of, concerned
+from agentworld_client.records import is_record
+from agentworld_client.sentences import UNTOLD, in_words
+from agentworld_core.messages import Receipt
+from agentworld_core.world.events import AGENT_MOVED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
+from agentworld_core.world.modules.apply import ACTION_TAKEN, MODULE_EMITTED, MODULE_STATE_UPDATED, RULE_DECIDED
+from agentworld_core.world.state import AgentCount, newcomers
+
+NEAR, NEWS, MODULES, ROWS = 3, 3, 4, 8
+"""How many agents, events and modules a look shows, and how many rows a page of a table."""
+LINE = 120
+"""Characters for a value, about."""
+MAIL = 1100
+"""Characters for a message, which is so shown whole unless it is full of escapes."""
+KEPT = 128
+"""Messages that wait for a model. Older ones are cleared unread, or its mailbox would take no more."""
+EVERYBODY = 1_000_000
+
+_SWITCHED = ("module.activated", "module.deactivated", "module.rolled_back")
+_UNTOLD = (*UNTOLD, RULE_DECIDED)
+
+
+def quoted(value: Any, room: int = LINE, first: str = "") -> str:
+    """Returns a value like JSON on one line, in about so many characters; of a map the entry ``first`` comes first."""
+    if isinstance(value, str):
+        text = ""
+        for letter in value:
+            if len(text) >= max(room, 64):  # so that ids are whole
+                return f'"{text}"…'
+            text += _escaped(letter)
+        return f'"{text}"'
+    if not isinstance(value, dict | list):
+        return json.dumps(value)
+    is_map, parts = isinstance(value, dict), list[str]()
+    for one in sorted(value, key=lambda name: name != first) if is_map else value:
+        if room <= 0:
+            parts.append(f"{len(value) - len(parts)} more")
+            break
+        name = f"{quoted(one, 0)}: " if is_map else ""
+        parts.append(name + quoted(value[one] if is_map else one, room - len(name) - 2, first))
+        room -= len(parts[-1]) + 2
+    return ("{%s}" if is_map else "[%s]") % ", ".join(parts)
+
+
+def _escaped(letter: str) -> str:
+    """Returns a character so that it cannot end a line or a quote, look as if it did, or begin a tag of a chat."""
+    if letter.isascii():
+        return r"\u003c" if letter == "<" else r"\u007f" if letter == "\x7f" else json.dumps(letter)[1:-1]
+    name = unicodedata.name(letter, "")
+    is_like_quote = any(
+        word in name for word in ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
+    )
+    return letter if letter.isprintable() and not is_like_quote else json.dumps(letter)[1:-1]
+
+
+def told(event: Event) -> str:
+    """Returns an event in one line."""
+    return in_words(event.kind, event.payload, lambda name, value: quoted(value, MAIL if name == "body" else LINE))
+
+
+class Watch:
+    """The newest of a world, kept by one stream of events for all agents of a program, who have one client."""
+
+    def __init__(self, agents: Sequence[ConnectedAgent]):
+        self.client = agents[0].client
+        self.players = {agent.id: Player(agent, self) for agent in agents}
+        self.height = 0
+        self.places: dict[str, list[int]] = {}
+        self.description: dict[str, Any] = {}
+        self.states: dict[str, Any] = {}
+        self.emitted = deque[Event](maxlen=NEWS)
+        self._grown = asyncio.Condition()
+
+    async def start(self) -> None:
+        """Registers who is new, and reads the state; ``follow`` may then meet events again that this has in it."""
+        count = await self.client.value(AgentCount.key().decode())
+        spots = newcomers(None if count is None else AgentCount.from_value(count), 0, 0)
+        await asyncio.gather(*(player.me.register(*next(spots)) for player in self.players.values()))
+        tip = await self.client.tip()
+        self.height = 0 if tip is None else tip.height
+        for entry in await self.client.state_entries("agent/", most=EVERYBODY):
+            name, agent = entry["key"].removeprefix("agent/"), entry["value"]
+            self.places[name] = agent["position"]
+            if name in self.players and agent["mail_first"] < agent["mail_next"]:
+                for mail in await self.client.state_entries(f"mail/{name}/"):
+                    number = int(mail["key"].rpartition("/")[2])
+                    said = {**mail["value"], "to": name, "sequence": number}
+                    self.players[name].take(Event(0, said["tick"], MESSAGE_SENT, said, ""), said["from"])
+        await self._read_rules()
+
+    async def _read_rules(self) -> None:
+        description, states = await self.client.description(), {}
+        for name, module in description["modules"].items():
+            state = await self.client.module_state(name)
+            states[name] = module["start"] if state is None else document(state)
+        self.description, self.states = description, states
+
+    async def follow(self, changed: Callable[[], Awaitable[None]]) -> None:
+        """Goes on for as long as it is the same world, and says when its rules have ``changed``."""
+        async for block in self.client.events(self.height + 1, patience=math.inf):
+            actors, events = actors_of(block), [*map(Event.from_json, block["events"])]
+            for event in events:
+                self._take(event, actors.get(event.caused_by))
+            if any(event.kind in _SWITCHED for event in events):
+                await self._read_rules()
+                await changed()
+            self.height = block["height"]
+            async with self._grown:
+                self._grown.notify_all()
+
+    def _take(self, event: Event, actor: str | None) -> None:
+        said = event.payload
+        if event.kind in (AGENT_REGISTERED, AGENT_MOVED):
+            self.places[said["agent_id"]] = said.get("to") or said["position"]
+        elif event.kind == MODULE_STATE_UPDATED:
+            self.states[said["module_id"]] = document(event.data["state"])
+        elif event.kind == "module.rows_changed":
+            for name in self.players.keys() & {key.partition("/")[2] for key in said["rows"]} - {actor}:
+                self.players[name].is_stirred = True
+        elif event.kind == MODULE_EMITTED:
+            self.emitted.append(event)
+        if event.kind not in _UNTOLD and not is_record(said.get("object_id")):
+            for name in self.players.keys() & concerned(event.kind, said, actor):
+                self.players[name].take(event, actor)
+
+    async def until(self, holds: Callable[[], bool], seconds: float = 5) -> None:
+        """Returns when something holds after a block, or after some seconds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds), self._grown:
+                await self._grown.wait_for(holds)
+
+    def tables(self) -> dict[str, str]:
+        """Returns by their names what can be read, with what the keys of the state begin with."""
+        found = {"agents": "agent/", "objects": "object/"}
+        for name, module in self.description["modules"].items():
+            tables = module["rows"] if isinstance(module.get("rows"), list) else ()
+            found |= {f"{name}.{table}": f"row/{name}/{table}/" for table in tables}
+        return found
+
+
+class Player:
+    """What one agent sees and does."""
+
+    def __init__(self, me: ConnectedAgent, watch: Watch):
+        self.me, self._watch = me, watch
+        self.is_stirred = False
+        """True when somebody else has done something to it since it looked."""
+        self._mail: dict[int, Event] = {}
+        self._heard = self._cleared = 0
+        """Up to which number messages are done with, and up to which they have left the mailbox."""
+        self.has_heard = asyncio.Event()
+        self._lost = self._seen = 0
+        self._news, self._caused = deque[Event](maxlen=256), deque[Event](maxlen=256)
+
+    def take(self, event: Event, actor: str | None) -> None:
+        """Takes note of an event that concerns it."""
+        said = event.payload
+        if event.kind == MAILBOX_CLEARED:
+            self._cleared = max(self._cleared, said["last"])
+            self._mail = {number: mail for number, mail in self._mail.items() if number > self._cleared}
+        elif event.kind != MESSAGE_SENT or said["to"] != self.me.id:
+            self._news.append(event)
+            self.is_stirred |= actor != self.me.id
+            self._caused += [event] * (actor == self.me.id)
+        elif said["sequence"] > self._heard:
+            self._mail[said["sequence"]] = event
+            if len(self._mail) > KEPT:
+                self._lost += 1
+                self._next_mail()
+
+    def _next_mail(self) -> Event:
+        self._heard = min(self._mail)
+        self.has_heard.set()
+        return self._mail.pop(self._heard)
+
+    async def look(self) -> str:
+        """Says how things stand, and what is new."""
+        watch, me = self._watch, self.me.id
+        if newest := await watch.client.tip():  # else what a model sees would depend on the machine
+            await watch.until(lambda: watch.height >= newest.height)
+        tables = [(name, key) for name, key in watch.tables().items() if "." in name][:ROWS]
+        rows = {name: await watch.client.value(key + me) for name, key in tables}
+        x, y = watch.places[me]
+        near = heapq.nsmallest(NEAR + 1, watch.places.items(), lambda one: math.dist(one[1], (x, y)))
+        others = [f"{quoted(name)} at {place}" for name, place in near if name != me][:NEAR]
+        lines = [f"You are {quoted(me)} at {[x, y]}, in block {watch.height}."]
+        lines += [f"Nearest of {len(watch.places) - 1} others: {', '.join(others)}." if others else "You are alone."]
+        states = [f"{name}: {quoted(state, LINE, me)}" for name, state in watch.states.items() if state is not None]
+        lines += states[:MODULES]
+        lines += [f"You in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None][:MODULES]
+        return "\n".join(lines + self._what_is_new())
+
+    def _what_is_new(self) -> list[str]:
+        """Returns messages, the oldest first; then the newest of what concerns it, and of what else modules say."""
+        lines = [f"{self._lost} old messages are gone unread."] if self._lost else []
+        mail = list[str]()
+        while self._mail and len(mail) < NEWS and sum(map(len, mail)) < LINE:
+            mail.append(told(self._next_mail()))
+        lines += mail + [f"{len(self._mail)} more messages wait: look again."] * bool(self._mail)
+        known = {event.event_id for event in (*self._news, *self._caused)}
+        others = [event for event in self._watch.emitted if event.height > self._seen and event.event_id not in known]
+        news = sorted([*others, *self._news][-max(NEWS - len(mail), 1) :], key=lambda event: event.event_id)
+        lines += map(told, news)
+        if len(self._news) > len(news):
+            lines.append("More has happened to you before that.")
+        self._news.clear()
+        self._lost, self._seen, self.is_stirred = 0, self._watch.height, False
+        return lines
+
+    async def wait(self, seconds: int = 20) -> str:
+        """Looks when somebody else has done something to it, or after so many seconds."""
+        await self._watch.until(lambda: self.is_stirred or bool(self._mail), seconds)
+        return await self.look()
+
+    async def read(self, table: str, begins: str = "", after: str = "") -> str:
+        """Says what some rows of a table are, or more of what a module keeps than a look does."""
+        prefix = self._watch.tables().get(table)
+        if prefix is None:
+            state = self._watch.states.get(table)
+            if isinstance(state, dict):
+                state = {name: state[name] for name in sorted(state) if name.startswith(begins) and name > after}
+            return f"{table}: {quoted(state, ROWS * LINE, self.me.id)}"
+        found = await self._watch.client.state_entries(prefix + begins, most=ROWS + 1, after=after and prefix + after)
+        rows = {
+            row["key"][len(prefix) :]: row["value"]["position"] if table == "agents" else row["value"] for row in found
+        }
+        room = LINE * ROWS // max(len(rows), 1)
+        lines = [f"{quoted(key, MAIL)}: {quoted(value, room)}" for key, value in rows.items()][:ROWS]
+        return "\n".join(lines + ["There are more: read on after the last."] * (len(rows) > ROWS)) or "There is none."
+
+    async def outcome(self, receipt: Receipt) -> str:
+        """Says what has come of an action of its own."""
+        await self._watch.until(lambda: self._watch.height >= receipt.height)
+        caused = [event for event in self._caused if event.caused_by == receipt.action_id]
+        self._news = deque((event for event in self._news if event.caused_by != receipt.action_id), self._news.maxlen)
+        answers = [f"{name} answers {quoted(answer, MAIL)}" for name, answer in (receipt.results or {}).items()]
+        events = [told(event) for event in caused if event.kind != ACTION_TAKEN]
+        more = [f"And {len(events) - NEWS} more events."] * (len(events) > NEWS)
+        return "\n".join([f"Done, in block {receipt.height}.", *answers[:MODULES], *events[:NEWS], *more])
+
+    async def tidy(self) -> None:
+        """Takes the messages that it is done with out of its mailbox."""
+        self.has_heard.clear()
+        if (heard := self._heard) > self._cleared:
+            await self.me.clear_mailbox(heard)
+            self._cleared = max(self._cleared, heard)
