@@ -16,7 +16,7 @@ from agentworld_client.agent import connect
 from agentworld_client.extras import need_extra
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.records import check
-from agentworld_client.system_errors import raise_open_files, system_refused
+from agentworld_client.system_errors import raise_open_files, reason_of
 from agentworld_core.errors import HashMismatch, InvalidField
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_node.cli.app import DEFAULT_GATEWAY, NOT_VERIFIED, Answer, Gateway, OutputOption, app, command
@@ -84,7 +84,7 @@ def _listen(port: int) -> socket.socket:
     try:
         return socket.create_server(("127.0.0.1", port), backlog=2048)
     except OSError as error:
-        raise system_refused(error, f"listening on port {port}") from None
+        raise InvalidField(reason_of(error), field="--http", value=port, remedy="use 0 for a free port") from None
 
 
 def _print_tokens(url: str, tokens: dict[str, str], output: Output) -> None:

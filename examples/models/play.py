@@ -1,0 +1,109 @@
+"""A small language model that is told nothing but an address: ``TOKEN=… python play.py ADDRESS [SECONDS] [MODEL]``.
+
+It needs ``pip install mcp torch transformers``, and nothing of agent-world. All that it reads comes from the server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import time
+from collections import deque
+from typing import Any
+
+import httpx2
+import torch
+from mcp import Client
+from mcp.client.streamable_http import streamable_http_client
+from transformers import AutoModelForCausalLM, AutoTokenizer
+
+SMALL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+
+
+class Model:
+    """A model that is too small to call tools by itself: it may write only what their schemas allow."""
+
+    def __init__(self, name: str):
+        self._tokens = AutoTokenizer.from_pretrained(name)
+        self._model = AutoModelForCausalLM.from_pretrained(name, dtype=torch.float32).eval()
+        self._dice = torch.Generator().manual_seed(1)
+
+    def decide(self, system: str, seen: str, tools: list[Any]) -> tuple[str, dict[str, Any]]:
+        """Returns the name of a tool and what to give it."""
+        chat = [{"role": "system", "content": system}, {"role": "user", "content": seen}]
+        self._past = None
+        self._read(self._tokens.apply_chat_template(chat, tokenize=False, add_generation_prompt=True) + 'I call "')
+        tool = self._choose({tool.name: tool for tool in tools}, '"')
+        given = {}
+        for name in tool.input_schema.get("required", ()):
+            self._read(f' with "{name}":')
+            given[name] = self._value(tool.input_schema["properties"][name])
+        return tool.name, given
+
+    def _value(self, schema: dict[str, Any]) -> Any:
+        if "enum" in schema:
+            return self._choose({f" {json.dumps(one)}": one for one in schema["enum"]}, ",")
+        if schema.get("type") == "integer":
+            least = max(schema.get("minimum", 0), 0)
+            numbers = range(least, min(schema.get("maximum", least + 99), least + 99) + 1)
+            return self._choose({f" {number}": number for number in numbers}, ",")
+        if schema.get("type") == "array":
+            return [self._value(schema.get("items", {})) for _ in range(schema.get("minItems", 1))]
+        self._read(' "')
+        text = ""
+        while '"' not in text and len(text) < 60:
+            token = int(self._next.argmax())
+            text += self._tokens.decode([token])
+            self._read([token])
+        return text.partition('"')[0]
+
+    def _choose(self, choices: dict[str, Any], end: str) -> Any:
+        """Returns the choice that the model writes, drawing token by token from those that are left."""
+        left = {words: self._ids(words) + self._ids(end) for words in choices}
+        while len(left) > 1:
+            allowed = sorted({ids[0] for ids in left.values()})
+            token = allowed[torch.multinomial(self._next[allowed].softmax(0), 1, generator=self._dice)]
+            left = {words: ids[1:] for words, ids in left.items() if ids[0] == token}
+            self._read([token])
+        ((words, rest),) = left.items()
+        self._read(rest)
+        return choices[words]
+
+    def _ids(self, text: str) -> list[int]:
+        return self._tokens(text, add_special_tokens=False)["input_ids"]
+
+    @torch.inference_mode()
+    def _read(self, text: str | list[int]) -> None:
+        if ids := self._ids(text) if isinstance(text, str) else text:
+            out = self._model(torch.tensor([ids]), past_key_values=self._past, use_cache=True, logits_to_keep=1)
+            self._past, self._next = out.past_key_values, out.logits[0, -1]
+
+
+async def main(address: str, seconds: str = "180", name: str = SMALL) -> None:
+    """Looks and acts in turn, and prints what comes of it."""
+    model, lately = Model(name), deque[tuple[str, str]](maxlen=3)
+    headers = {"Authorization": f"Bearer {os.environ['TOKEN']}"}
+    async with (
+        httpx2.AsyncClient(headers=headers, timeout=60) as http,
+        Client(streamable_http_client(address, http_client=http)) as client,
+    ):
+        end = time.monotonic() + float(seconds)
+        while time.monotonic() < end:
+            # It looks in each turn anyway, and so small a model would repeat for ever what it has just done.
+            done = ("look", "wait", *(tool for tool, _ in lately))
+            tools = [tool for tool in (await client.list_tools()).tools if tool.name not in done]
+            menu = "".join(f'\n"{tool.name}": {tool.description}' for tool in tools)
+            look = (await client.call_tool("look")).content[0].text
+            seen = "\n".join([*(answer for _, answer in lately), look, f"Tools:{menu}"])
+            tool, given = await asyncio.to_thread(model.decide, client.instructions, seen, tools)
+            answer = (await client.call_tool(tool, given)).content[0].text
+            lately.append((tool, answer[:200]))
+            print(f"{tool} {json.dumps(given)}\n  {answer.splitlines()[-1][:110]}", flush=True)
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 2 or "TOKEN" not in os.environ:
+        sys.exit(__doc__)
+    asyncio.run(main(*sys.argv[1:]))

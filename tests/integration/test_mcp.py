@@ -1,0 +1,204 @@
+"""``agentworld mcp`` as a process before a world of real processes, by the official client of both generations."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import aiohttp
+import httpx2
+import pytest
+from mcp import Client, StdioServerParameters
+from mcp.client.streamable_http import streamable_http_client
+from mcp.types import ToolListChangedNotification
+
+from agentworld_client.agent import connect
+from tests.integration.test_developing import session
+from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, world
+
+TOWN = Path(__file__).parents[2] / "examples" / "town" / "town.py"
+FEAST = '\n\n@on("town.feast")\ndef feast(town, action):\n    """Gives a feast."""\n    return "cheers"\n'
+
+
+@asynccontextmanager
+async def mcp_process(*words):
+    process = await asyncio.create_subprocess_exec(
+        *CLI,
+        "mcp",
+        *map(str, words),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        limit=2**22,
+    )
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+async def first_line(process):
+    line = await asyncio.wait_for(process.stdout.readline(), SECONDS)
+    assert line, await process.stderr.read()
+    return json.loads(line)
+
+
+async def ended(process, number):
+    process.send_signal(number)
+    return await asyncio.wait_for(process.wait(), SECONDS), (await process.stderr.read()).decode()
+
+
+@asynccontextmanager
+async def on_http(served, agent, **options):
+    headers = {"Authorization": f"Bearer {served['tokens'][agent]}"}
+    async with (
+        httpx2.AsyncClient(headers=headers, timeout=SECONDS, trust_env=False) as http,
+        Client(streamable_http_client(served["url"], http_client=http), **options) as client,
+    ):
+        yield client
+
+
+async def call(client, tool, /, **arguments):
+    answer = await client.call_tool(tool, arguments)
+    assert not answer.is_error, answer.content[0].text
+    return answer.content[0].text
+
+
+async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    rules, folder, told = tmp_path / "town.py", tmp_path / "records", {"ada": asyncio.Event(), "cleo": asyncio.Event()}
+    rules.write_text(TOWN.read_text())
+
+    def older(agent):
+        async def hear(message):
+            if isinstance(message, ToolListChangedNotification):
+                told[agent].set()
+
+        return {"mode": "legacy", "message_handler": hear}
+
+    async with LocalWorld(tmp_path, world(1)) as local:
+        await local.up()
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", local.client("aurora-gateway-0").url)
+        monkeypatch.setenv("AGENTWORLD_DATA", str(local.data))
+        async with session(rules, tmp_path / "dev") as dev, AsyncExitStack() as stack:
+            await dev.says("town 1.0.0 is in force")
+            words = ("--agent", "bob,cleo", "--http", 0, "--record", folder, "-o", "json")
+            process = await stack.enter_async_context(mcp_process(*words))
+            served = await first_line(process)
+            command = [*CLI, "mcp", "--agent", "ada", "--record", str(folder), "--model", "by hand"]
+            stdio = StdioServerParameters(command=command[0], args=command[1:], env=dict(os.environ))
+            async with (
+                Client(stdio, **older("ada")) as ada,
+                on_http(served, "bob") as bob,
+                on_http(served, "cleo", **older("cleo")) as cleo,
+                bob.listen(tools_list_changed=True) as changes,
+            ):
+                for name, client in (("ada", ada), ("bob", bob), ("cleo", cleo)):
+                    assert "town_work" in [tool.name for tool in (await client.list_tools()).tools]
+                    assert (await call(client, "look")).startswith(f'You are "{name}"')
+                await call(ada, "agent_move", to=[0, 0])  # where the land gives bread
+                await call(ada, "town_work")
+                await call(ada, "town_sell", goods="bread", price=12)
+                assert "town answers 12" in await call(bob, "town_buy", goods="bread", most=20)
+                assert '"seller": "ada"' in await call(ada, "wait")
+                await call(ada, "speak", to="cleo", text="good morning")
+                assert '"ada" wrote to "cleo": "good morning"' in await call(cleo, "wait")
+                for agent in ("ada", "bob"):  # one is named by it, the other has caused it
+                    followed = await run_cli("follow", "--from", "1", "--no-follow", "--agent", agent)
+                    assert "town.sold" in followed.stdout
+
+                rules.write_text(TOWN.read_text() + FEAST)
+                async with asyncio.timeout(SECONDS):
+                    await asyncio.gather(anext(aiter(changes)), *(event.wait() for event in told.values()))
+                assert (await call(bob, "look")).endswith("The rules have changed: list the tools again.")
+                for client in (ada, bob, cleo):
+                    assert "town_feast" in [tool.name for tool in (await client.list_tools()).tools]
+                    assert (await call(client, "town_feast")).endswith('town answers "cheers"')
+            assert await ended(process, signal.SIGTERM) == (0, "")
+        files = [str(folder / f"{name}.jsonl") for name in ("bob", "cleo")]
+        checked = await run_cli("records", *files, "-o", "json")
+        assert [(one["actions"], one["unsealed"]) for one in json.loads(checked.stdout)["records"]] == [(2, 0), (1, 0)]
+        # The client of ada kills a server that needs more than a moment, whose last lines are then not sealed.
+        assert (await run_cli("records", str(folder / "ada.jsonl"))).returncode == 0
+        path = folder / "cleo.jsonl"
+        path.write_text(path.read_text().replace("good morning", "good night"))
+        changed = await run_cli("records", str(path))
+        assert (changed.returncode, "are not those that cleo has sealed" in changed.stderr) == (4, True)
+
+
+async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
+    async with LocalWorld(tmp_path, world(1)) as local:
+        await local.up()
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", local.client().url)
+        async with connect(agents=["ada", "bob"]) as (one, other):
+            assert (one.id, other.id, one.client) == ("ada", "bob", other.client)
+            await asyncio.gather(one.register(1, 1), other.register(2, 2))
+        words = ("-a", "ada", "-a", "bob", "--limit", 1, "--http", 0, "-o", "json")
+        async with mcp_process(*words) as process, aiohttp.ClientSession() as http:
+            served = await first_line(process)
+            token = served["tokens"]["ada"]
+            for status, headers in [
+                (401, {}),
+                (401, {"Authorization": f"Bearer {token.replace('ada.', 'bob.')}"}),
+                (403, {"Authorization": f"Bearer {token}", "Origin": "http://elsewhere.test"}),
+            ]:
+                async with http.post(served["url"], json={}, headers=headers) as answer:
+                    assert answer.status == status
+            taken = await run_cli("mcp", "-a", "ada", "--http", served["url"].split(":")[2].removesuffix("/mcp"))
+            assert (taken.returncode, "use 0 for a free port" in taken.stderr) == (1, True)
+            async with on_http(served, "ada") as ada, on_http(served, "bob") as bob:
+
+                async def is_too_fast():
+                    answers = await asyncio.gather(*(ada.call_tool("look") for _ in range(8)))
+                    return any("you may call 1 tools a second" in answer.content[0].text for answer in answers)
+
+                await until(is_too_fast, "ada is too fast")
+                assert 'You are "bob" at [2, 2]' in await call(bob, "look")
+                os.kill(local.note_processes()["aurora-0"], signal.SIGKILL)
+
+                async def has_moved():
+                    await bob.call_tool("agent_move", {"to": [7, 7]})
+                    return "at [7, 7]" in (await bob.call_tool("look")).content[0].text
+
+                await until(has_moved, "the world is back")
+            code, says = await ended(process, signal.SIGINT)
+            assert (code, "Traceback" in says) == (0, False), says
+        async with mcp_process(*words) as process:
+            assert (await first_line(process))["tokens"] == served["tokens"]
+        async with mcp_process("-a", "ada", "--record", tmp_path) as process:
+            process.stdin.write(b'{"jsonrpc": "2.0", "id": 1, "method": "ping"}\n')
+            assert (await first_line(process))["id"] == 1
+            assert await ended(process, signal.SIGTERM) == (0, ""), "though its input is open"
+        assert (await run_cli("mcp", "-a", "ada")).returncode == 0, "at the end of its input"
+
+
+@pytest.mark.parametrize(
+    ("words", "says"),
+    [(["-a", "ada,bob"], "add --http 0"), (["-a", "ada,ada", "--http", "0"], "is named twice")],
+)
+async def test_what_cannot_be_served_is_said(words, says, silent_gateway):
+    result = await run_cli("mcp", *words, "--gateway", silent_gateway)
+    assert (result.returncode, says in result.stderr) == (1, True), result.stderr
+
+
+def test_without_the_extra_the_command_says_how_to_get_it(silent_gateway):
+    hidden = "import sys; sys.modules['mcp'] = None; from agentworld_node.cli import main; main()"
+    command = [sys.executable, "-c", hidden, "mcp", "-a", "ada", "--gateway", silent_gateway]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, "[mcp]" in result.stderr, "Traceback" in result.stderr) == (1, True, False)
+
+
+@pytest.fixture
+def silent_gateway():
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{silent.getsockname()[1]}"
