@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import sys
 import time
-from collections import deque
 from typing import Any
 
 import httpx2
@@ -23,7 +23,7 @@ SMALL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
 class Model:
-    """A model that is too small to call tools by itself: it may write only what their schemas allow."""
+    """A model that is too small to call tools by itself: it writes only what schemas allow, in words it has read."""
 
     def __init__(self, name: str):
         self._tokens = AutoTokenizer.from_pretrained(name)
@@ -33,7 +33,7 @@ class Model:
     def decide(self, system: str, seen: str, tools: list[Any]) -> tuple[str, dict[str, Any]]:
         """Returns the name of a tool and what to give it."""
         chat = [{"role": "system", "content": system}, {"role": "user", "content": seen}]
-        self._past = None
+        self._past, self._words = None, re.findall(r'"([\w -]+)"(?!:)', seen)
         self._read(self._tokens.apply_chat_template(chat, tokenize=False, add_generation_prompt=True) + 'I call "')
         tool = self._choose({tool.name: tool for tool in tools}, '"')
         given = {}
@@ -51,13 +51,7 @@ class Model:
             return self._choose({f" {number}": number for number in numbers}, ",")
         if schema.get("type") == "array":
             return [self._value(schema.get("items", {})) for _ in range(schema.get("minItems", 1))]
-        self._read(' "')
-        text = ""
-        while '"' not in text and len(text) < 60:
-            token = int(self._next.argmax())
-            text += self._tokens.decode([token])
-            self._read([token])
-        return text.partition('"')[0]
+        return self._choose({f' "{word}': word for word in self._words}, '"')
 
     def _choose(self, choices: dict[str, Any], end: str) -> Any:
         """Returns the choice that the model writes, drawing token by token from those that are left."""
@@ -83,7 +77,7 @@ class Model:
 
 async def main(address: str, seconds: str = "180", name: str = SMALL) -> None:
     """Looks and acts in turn, and prints what comes of it."""
-    model, lately = Model(name), deque[tuple[str, str]](maxlen=3)
+    model, tried, answers = Model(name), set(), []
     headers = {"Authorization": f"Bearer {os.environ['TOKEN']}"}
     async with (
         httpx2.AsyncClient(headers=headers, timeout=60) as http,
@@ -91,15 +85,17 @@ async def main(address: str, seconds: str = "180", name: str = SMALL) -> None:
     ):
         end = time.monotonic() + float(seconds)
         while time.monotonic() < end:
-            # It looks in each turn anyway, and so small a model would repeat for ever what it has just done.
-            done = ("look", "wait", *(tool for tool, _ in lately))
-            tools = [tool for tool in (await client.list_tools()).tools if tool.name not in done]
+            # So small a model would do the same for ever: it tries all tools before it may use one again.
+            tools = [tool for tool in (await client.list_tools()).tools if tool.name not in ("look", "wait")]
+            tried = tried if any(tool.name not in tried for tool in tools) else set()
+            tools = [tool for tool in tools if tool.name not in tried]
             menu = "".join(f'\n"{tool.name}": {tool.description}' for tool in tools)
             look = (await client.call_tool("look")).content[0].text
-            seen = "\n".join([*(answer for _, answer in lately), look, f"Tools:{menu}"])
+            seen = "\n".join([*answers[-4:], look, f"Tools:{menu}"])
             tool, given = await asyncio.to_thread(model.decide, client.instructions, seen, tools)
             answer = (await client.call_tool(tool, given)).content[0].text
-            lately.append((tool, answer[:200]))
+            tried.add(tool)
+            answers.append(answer[:120])
             print(f"{tool} {json.dumps(given)}\n  {answer.splitlines()[-1][:110]}", flush=True)
 
 

@@ -22,7 +22,7 @@ from agentworld_client.events import Event, actors_of, concerned
 from agentworld_client.records import is_record
 from agentworld_client.sentences import UNTOLD, in_words
 from agentworld_core.messages import Receipt
-from agentworld_core.world.events import AGENT_MOVED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
+from agentworld_core.world.events import ACTION_REJECTED, AGENT_MOVED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
 from agentworld_core.world.modules.apply import ACTION_TAKEN, MODULE_EMITTED, MODULE_STATE_UPDATED, RULE_DECIDED
 from agentworld_core.world.state import AgentCount, newcomers
 
@@ -178,6 +178,8 @@ class Player:
         if event.kind == MAILBOX_CLEARED:
             self._cleared = max(self._cleared, said["last"])
             self._mail = {number: mail for number, mail in self._mail.items() if number > self._cleared}
+        elif event.kind == ACTION_REJECTED:
+            return  # which it has read in the answer
         elif event.kind != MESSAGE_SENT or said["to"] != self.me.id:
             self._news.append(event)
             self.is_stirred |= actor != self.me.id

@@ -172,7 +172,7 @@ class WorldServer(Server[Any]):
             async with asyncio.timeout(LONGEST_CALL):
                 entry |= await self._do(self._watch.players[name], params.name, given) | {"error": False}
         except ActionNotTaken as refused:
-            entry["answer"] = f"Refused: {quoted(refused.message, 400)}"
+            entry["answer"] = f"Refused: {quoted(str(refused), 400)}"
         except (OutcomeUnknown, TimeoutError):
             entry["answer"] = "The world does not answer. An action may count all the same: look before you repeat it."
         except AgentWorldError as error:

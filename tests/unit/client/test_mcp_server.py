@@ -58,6 +58,7 @@ async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
         assert (await call("look")).splitlines()[:2] == ['You are "ada" at [0, 0], in block 1.', "You are alone."]
         assert await call("town_work") == 'Done, in block 2.\ntown answers "bread"'
         assert await call("town_build") == '!Refused: "town refuses it: you have no wood"'
+        assert "refused" not in await call("look"), "it is said once"
         await call("town_sell", goods="bread", price=12)
         assert await call("read", table="town.offers", begins="bread/") == '"bread/0012/ada": 1'
         assert await call("read", table="town.offers", begins="wool/") == "There is none."
@@ -82,6 +83,7 @@ async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
         ("wait", {"seconds": 600}, "from 1 to 45"),
         ("read", {"table": "secrets"}, "one of agents, objects, town."),
         ("speak", {"to": "ada"}, "speak needs text"),
+        ("speak", {"to": "The Mayor", "text": "hi"}, "lower-case letters"),
         ("fly", {}, "there is no tool fly; there are look"),
         ("object_update", {"object_id": "record-1", "data": 1}, "not for models"),
     ],
@@ -225,3 +227,9 @@ async def test_a_record_that_is_changed_is_found_out_and_not_sealed_again(tmp_pa
         path.write_text(text)
         with pytest.raises(InvalidField, match="record of `agentworld mcp`"):
             await checked(world, path)
+
+
+def test_the_program_of_the_manual_runs(monkeypatch, capsys):
+    monkeypatch.chdir(TOWN.parents[2])
+    exec(Path("docs/models.md").read_text().partition("```python\n")[2].partition("```")[0], {})
+    assert 'town answers "bread"' in capsys.readouterr().out
