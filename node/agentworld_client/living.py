@@ -255,7 +255,8 @@ class Player:
         await self._watch.until(lambda: self._watch.height >= receipt.height)
         caused = [event for event in self._caused if event.caused_by == receipt.action_id]
         self._news = deque((event for event in self._news if event.caused_by != receipt.action_id), self._news.maxlen)
-        answers = [f"{name} answers {quoted(answer, MAIL)}" for name, answer in (receipt.results or {}).items()]
+        results = receipt.results if isinstance(receipt.results, dict) else {}
+        answers = [f"{name} answers {quoted(answer, MAIL)}" for name, answer in results.items()]
         events = [told(event) for event in caused if event.kind != ACTION_TAKEN]
         more = [f"And {len(events) - NEWS} more events."] * (len(events) > NEWS)
         return "\n".join([f"Done, in block {receipt.height}.", *answers[:MODULES], *events[:NEWS], *more])

@@ -87,6 +87,7 @@ class WorldServer(Server[Any]):
     """The tools of a world for some agents; ``serving`` makes one. Without HTTP they are those of the first agent."""
 
     def __init__(self, watch: Watch, records: dict[str, Record], limit: RateLimit | None):
+        self._watch, self._records, self._tools = watch, records, tools_of(watch)
         self._bus = InMemorySubscriptionBus()
         self._listening = ListenHandler(self._bus, max_subscriptions=1024 + len(watch.players))
         super().__init__(
@@ -97,17 +98,16 @@ class WorldServer(Server[Any]):
             on_call_tool=self._call,
             on_subscriptions_listen=self._listening,
         )
-        self._watch, self._records, self._tools = watch, records, tools_of(watch)
         self._limiter = None if limit is None else RateLimiter(limit)
         self._listed: dict[str, tuple[object, Any]] = {}  # by agent: the tools that it knows, and its session
-        self._tasks: set[asyncio.Task[None]] = set()
         self.tokens = {
             name: f"{name}.{content_id(f'mcp/{name}/'.encode() + player.me.agent.signer.pem())[:40]}"
             for name, player in watch.players.items()
         }
         """What a client shows on HTTP to be an agent: the same for as long as the key is."""
-        self.following = self._start(watch.follow(self._rules_changed))
+        self.following = asyncio.create_task(watch.follow(self._rules_changed))
         """Ends only when the world cannot be followed."""
+        self._tasks = {self.following}
         for player in watch.players.values():
             self._start(_again(player.has_heard.wait, player.tidy))
         for record in records.values():
@@ -117,10 +117,9 @@ class WorldServer(Server[Any]):
         """Tells clients of older revisions, too, that tools may change."""
         return super().create_initialization_options(NotificationOptions(tools_changed=True))
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(self._tasks.discard)
-        return task
 
     async def close(self) -> None:
         """Ends what goes on by itself, and brings into the ledger what is left of it."""
@@ -204,8 +203,8 @@ class WorldServer(Server[Any]):
     async def on_stdio(self) -> None:
         """Serves the client that has started this program, until that closes its input."""
         lines: Any = _input_lines()
-        async with stdio_server(lines) as streams:
-            await self.run(*streams, self.create_initialization_options())
+        async with stdio_server(lines) as (read, write):
+            await self.run(read, write, self.create_initialization_options())
 
     async def on_http(self, listening: socket.socket) -> None:
         """Serves clients with ``tokens`` at the path ``/mcp`` of a socket on 127.0.0.1, until it is cancelled."""
@@ -213,10 +212,11 @@ class WorldServer(Server[Any]):
 
         async def guarded(scope: Any, receive: Any, send: Any) -> None:
             if self._agent_of(dict(scope["headers"]).get(b"authorization", b"").decode("latin-1")):
-                return await app(scope, receive, send)
+                await app(scope, receive, send)
+                return
             await send({"type": "http.response.start", "status": 401, "headers": [(b"www-authenticate", b"Bearer")]})
             says = b"send the header `Authorization: Bearer TOKEN`, with a token that `agentworld mcp` has printed\n"
-            return await send({"type": "http.response.body", "body": says})
+            await send({"type": "http.response.body", "body": says})
 
         # A client that uses a connection just when it is closed loses its call, so they stay for long.
         config = uvicorn.Config(guarded, log_config=None, lifespan="off", ws="none", timeout_keep_alive=620)
