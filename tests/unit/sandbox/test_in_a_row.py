@@ -133,3 +133,20 @@ def _payload(kind, dice):
     if kind == "agent.move":
         return {"to": [dice.randrange(5), dice.randrange(5)]}
     return {"to": f"a{dice.randrange(10)}"} if kind == "town.give" else {}
+
+
+@pytest.mark.usefixtures("with_and_without_native")
+def test_a_key_that_is_nearly_that_of_an_agent_is_nobodys_and_hides_nobody(tmp_path):
+    (script := tmp_path / "town.py").write_text(
+        "from agentworld import agent, on\n"
+        "@on('town.see')\n"
+        "def see(state, action):\n"
+        "    return agent(action.payload['who']) is not None\n"
+    )
+    world = World([script])
+    ada, bob, _ = world.agents(["ada", "bob", "eve"])
+    actions = [ada.action("town.see", who="ada"), bob.action("agent.move", to=[5, 5])]
+    actions += [ada.action("town.see", who=who) for who in ("bob/", "eve/", "eve")]
+    receipts = world.step(actions)
+    assert [receipt.message for receipt in receipts] == [""] * 5
+    assert [receipt.results["town"] for receipt in receipts[2:]] == [False, False, True]
