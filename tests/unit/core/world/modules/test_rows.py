@@ -12,6 +12,7 @@ from agentworld_core.world.modules import apply
 from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.records import EarlierRow, RowCount, RowRecord, RowTotals
 from agentworld_core.world.state import ROWS, RULES
+from agentworld_core.world.tree import MAX_KEY_BYTES
 from tests.unit.core.world.modules.governed import AUTHOR, LIMITS, GovernedWorld
 
 BACK: dict[str, Any] = {"rollback": [{"module_id": "tally", "reason": "it counts wrong"}]}
@@ -53,6 +54,21 @@ def test_a_row_beyond_the_limit_is_refused_and_those_that_are_there_can_change_a
     world.move("ada", -1)
     assert world.move("ada", 3).receipts[0].ok
     assert rows(world) == [2, 3]
+
+
+@pytest.mark.parametrize("table", ["points/", ""])
+def test_no_key_of_a_row_is_too_long_for_what_is_kept_beside_it(table: str):
+    def long(given: dict[str, Any]) -> Any:
+        return {"rows": {table.ljust(given["action"]["payload"]["to"][0] - len("row/tally/"), "k"): 1}}
+
+    world = GovernedWorld(rules=RULES)
+    world.enter("ada")
+    after = [{"action_kinds": ["agent.move"], "stage": "post_action"}]
+    world.install("tally", long, kind="reducer", limits={**LIMITS, "max_rows": 100}, subscriptions=after)
+    taken = [size for size in range(100, 120) if world.move("ada", size).receipts[0].ok]
+    assert taken == [*range(100, MAX_KEY_BYTES + bool(table))]
+    world.decide(BACK)
+    assert not [*world.tree.items(b"row/")]
 
 
 def test_a_table_without_rows_leaves_nothing_in_the_state():
