@@ -85,7 +85,7 @@ class Follower:
 
     def take(self, height: int, block: BlockText | None) -> None:
         """Takes in a new block, None when that cannot be read."""
-        if self.is_behind or height < self.next:
+        if self.is_behind or not self.next <= height <= self.to:
             return
         if block is None or sum(len(text) for _, text in self.found) > MAX_WAITING_BYTES:
             self.is_behind = True

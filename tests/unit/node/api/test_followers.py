@@ -131,6 +131,13 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
             assert (None if shown is None else json.loads(shown)) == wanted.block(block), wanted
 
 
+def test_who_is_slow_gets_no_block_behind_the_last_that_he_wants() -> None:
+    follower = followers.Follower(EventFilter(), 1, 2, lambda: False)
+    for height in (1, 2, 3):
+        follower.take(height, BlockText({"height": height, "outcomes": [], "events": []}))
+    assert [height for height, _ in follower.found] == [1, 2]
+
+
 class TestWaiting:
     async def follow(self, http: Http, query: str) -> list[dict[str, Any]]:
         async with asyncio.timeout(PATIENCE), http.session.get(f"{http.url}/v1/events?{query}") as response:
