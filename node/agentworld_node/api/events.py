@@ -62,7 +62,8 @@ async def answer_events(
     if as_list:
         with limits.stream(request):
             return await _list(request, node, start, to, wanted)
-    stream = _Stream(request)
+    # A compressor takes five times the memory of all the rest of a stream, and there may be thousands of these.
+    stream = _Stream(request, packs=wanted.agent is None and takes_gzip(request))
     if request.method == "HEAD":
         return stream.response
     with limits.stream(request, of_agent=wanted.agent is not None):
@@ -135,14 +136,14 @@ def _read_own(
 
 
 class _Stream:
-    """Answer to one client, compressed where it accepts that."""
+    """Answer to one client, compressed where it ``packs``."""
 
-    def __init__(self, request: web.Request):
+    def __init__(self, request: web.Request, *, packs: bool):
         self.request = request
         # The second is for nginx, which would hold events back until it has a buffer full of them.
         self.response = web.StreamResponse(headers={"Content-Type": SSE, "X-Accel-Buffering": "no"})
         self._packer = None
-        if takes_gzip(request):
+        if packs:
             # aiohttp would hold events back, too.
             self.response.headers["Content-Encoding"] = "gzip"
             self._packer = zlib.compressobj(wbits=16 + zlib.MAX_WBITS)

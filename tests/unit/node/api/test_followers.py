@@ -139,6 +139,11 @@ def test_who_is_slow_gets_no_block_behind_the_last_that_he_wants() -> None:
 
 
 class TestWaiting:
+    async def test_a_stream_of_an_agent_holds_no_memory_for_compression(self, http: Http) -> None:
+        for query, encoding in (("", "gzip"), ("?agent=ada", None)):
+            async with http.session.get(f"{http.url}/v1/events{query}", headers={"Accept-Encoding": "gzip"}) as answer:
+                assert answer.headers.get("Content-Encoding") == encoding
+
     async def follow(self, http: Http, query: str) -> list[dict[str, Any]]:
         async with asyncio.timeout(PATIENCE), http.session.get(f"{http.url}/v1/events?{query}") as response:
             lines = (await response.text()).split("\n")
