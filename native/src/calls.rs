@@ -24,6 +24,8 @@ const INTERRUPTED: u8 = 10;
 const READ_FUEL: u64 = 5_000;
 const PAGE_BYTES: u32 = 64 * 1024;
 const MAX_TABLE_ELEMENTS: i64 = 20_000;
+/// As `agentworld_sandbox.host` has it.
+const TAKEN_OF_KEY: usize = 113;
 
 pub type Pointer = *mut c_void;
 type Instance = [u64; 2];
@@ -295,7 +297,7 @@ unsafe extern "C" fn answer(python: Pointer, caller: Pointer, values: *mut Value
 impl Access<'_> {
     fn ask(&self, memory: &mut [u8], asked: &[u32]) -> Done<u32> {
         self.charge(READ_FUEL)?;
-        let mut key = |place, size| part(memory, place, size as usize).map(|key| key.to_vec());
+        let mut key = |place, size| part(memory, place, size as usize).map(|key| key[..key.len().min(TAKEN_OF_KEY)].to_vec());
         let (found, into, room) = match (asked, self.row) {
             (&[place, size, into, room], row) => {
                 let key = key(place, size)?;

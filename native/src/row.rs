@@ -3,7 +3,7 @@
 //! They are made before their turn, as a processor that has just made one has all at hand for the next. The kernel takes
 //! an answer only if at its turn a call would be given and read the same.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 
 use pyo3::prelude::*;
@@ -16,12 +16,16 @@ use crate::writing::write_bytes;
 
 type Found = Option<Vec<u8>>;
 
+/// What the calls of a row may have read in all, since that is kept until their turn.
+const MAX_READ_BYTES: usize = 8 * 1024 * 1024;
+
 #[derive(Default)]
 pub struct Row {
     /// What was read, and rows as earlier calls have left them.
     known: RefCell<HashMap<Vec<u8>, Found>>,
     /// What the call at hand has read.
     read: RefCell<Vec<(Vec<u8>, Found)>>,
+    read_bytes: Cell<usize>,
 }
 
 impl Row {
@@ -35,6 +39,10 @@ impl Row {
                 found
             }
         };
+        self.read_bytes.set(self.read_bytes.get() + key.len() + found.as_ref().map_or(0, Vec::len));
+        if self.read_bytes.get() > MAX_READ_BYTES {
+            return Err(Stop::Refused);
+        }
         self.read.borrow_mut().push((key, found.clone()));
         Ok(found)
     }
@@ -73,7 +81,7 @@ impl Row {
 /// The state that a call was given, its output, the fuel that it used, and what it has read.
 type Answer<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>, u64, Vec<(Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>)>);
 
-/// Returns the answers to the first of these inputs, up to one that is no plain success or scans the world.
+/// Returns the answers to the first of these inputs, up to one that is no plain success, scans, or reads too much.
 ///
 /// An input is what comes before the state and what comes behind it. `prefix` is how the keys of the module's rows begin.
 #[pyfunction]

@@ -17,10 +17,13 @@ from wasmtime._ffi import dll
 
 from agentworld_core.native import use_wasmtime
 from agentworld_core.world.modules.sandbox import GIVEN, PAGE_BYTES, READ_FUEL, CallFailed, Readable
+from agentworld_core.world.tree import MAX_KEY_BYTES
 
 _Callback = ctypes.CFUNCTYPE(c_size_t, c_void_p, c_void_p, c_void_p, c_size_t)
 _NO_FINALIZER = ctypes.cast(0, ctypes.CFUNCTYPE(None, c_void_p))
 _running = threading.local()
+_TAKEN_OF_KEY = MAX_KEY_BYTES + 1
+"""More changes no answer, and no fuel pays for it."""
 
 
 class WorldAccess:
@@ -46,7 +49,7 @@ class WorldAccess:
         """Writes the value of a key into the memory and returns its size; only that when there is no room, or -1."""
         self._charge(READ_FUEL)
         self._reach(at + size)
-        value = self._world.read(bytes(self._view[at : at + size]))
+        value = self._world.read(self._key(at, size))
         if value is None:
             return -1
         length = len(value)
@@ -59,13 +62,15 @@ class WorldAccess:
         """Writes a list of keys and values into the memory and returns its size; only that when there is no room."""
         self._charge(READ_FUEL)
         self._reach(max(at + size, end + end_size))
-        start, stop = bytes(self._view[at : at + size]), bytes(self._view[end : end + end_size])
-        page, count = self._world.scan(start, stop, min(room, PAGE_BYTES))
+        page, count = self._world.scan(self._key(at, size), self._key(end, end_size), min(room, PAGE_BYTES))
         self._charge(READ_FUEL // 5 * count)
         if len(page) <= room:
             self._reach(into + len(page))
             self._view[into : into + len(page)] = page
         return len(page)
+
+    def _key(self, at: int, size: int) -> bytes:
+        return bytes(self._view[at : at + min(size, _TAKEN_OF_KEY)])
 
     def _charge(self, fuel: int) -> None:
         self.charged += fuel

@@ -18,6 +18,7 @@ from agentworld_core import native
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import READ_FUEL, CallFailed, CallResult, ModuleCall, SandboxFault
+from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_sandbox import WasmSandbox, invocation
 from agentworld_sandbox import sandbox as sandbox_module
 from agentworld_sandbox.scripts import build_script
@@ -238,3 +239,25 @@ def test_another_version_of_wasmtime_is_not_used() -> None:
     assert native.use_wasmtime(version, [16, 32, 24], address_of) is None
     with pytest.raises(AssertionError):
         native.use_wasmtime(version, [16, 32, 16], address_of)
+
+
+def test_of_a_long_key_no_more_is_taken_than_shows_that_it_is_none(sandbox: WasmSandbox) -> None:
+    world, some = Table(), bytes(MAX_KEY_BYTES + 1)
+    both_ways(sandbox, asking(sandbox, "read", 30_000, 30_000, 100, 9, world=world))
+    both_ways(sandbox, asking(sandbox, "scan", 30_000, 30_000, 30_000, 20_000, 100, 8, world=world))
+    assert world.asked == [some] * 2 + [(some, some, 8)] * 2
+
+
+def test_calls_in_a_row_end_before_what_they_have_read_fills_the_memory(sandbox: WasmSandbox) -> None:
+    code = wasm(f"""(module (import "agentworld" "read" (func $read (param i32 i32 i32 i32) (result i32)))
+      (memory (export "memory") 1) (data (i32.const 0) "row/a/7\\a0") {BUMP}
+      (func (export "reduce") (param i32 i32) (result i64) (local $done i32)
+        (loop $again
+          (drop (call $read (i32.const 0) (i32.const 7) (i32.const 0) (i32.const 0)))
+          (br_if $again (i32.lt_u (local.tee $done (i32.add (local.get $done) (i32.const 1))) (i32.const 100))))
+        (i64.const 0x700000001)))""")
+    sandbox.load(content_id(code), code)
+    limits = dataclasses.replace(LIMITS, fuel=10**6)
+    call = ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=limits, world=Table())
+    answers = sandbox.call_in_a_row(call, [(b"", b"")] * 128, rows=b"row/a/", state=b"")
+    assert 2**22 < sum(len(found) for answer in answers for _, found in answer.read) <= 2**23
