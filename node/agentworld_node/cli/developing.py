@@ -36,6 +36,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import id_like
 from agentworld_core.world.actions import EXAMPLES
 from agentworld_core.world.events import AGENT_MOVED
+from agentworld_core.world.modules.apply import ACTION_TAKEN
 from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.records import ActiveRecord, ModuleStateRecord, RegistryRecord
@@ -285,7 +286,8 @@ class _Workshop:
     def _is_news(self, event: Mapping[str, Any], line: Text) -> bool:
         if event["kind"] == AGENT_MOVED:
             return False
-        what = trouble_of(event) or Event.from_json(event).name
+        taken = event["kind"] == ACTION_TAKEN and f"did {event['payload']['kind']}"
+        what = trouble_of(event) or taken or Event.from_json(event).name
         return self._repeats.is_shown(what, line, now=time.monotonic(), few=1 if is_failure(event) else FEW)
 
     async def tell_repeats(self) -> None:

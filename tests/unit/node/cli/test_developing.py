@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.text import Text
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken
@@ -20,10 +21,11 @@ from agentworld_node.cli import developing
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.developing import own_folder, running_gateway
 from agentworld_node.cli.local import LocalWorld
+from agentworld_node.cli.output import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material
 from tests.unit.node.cli.test_governance import COUNTER, MANIFEST, done, here, node
-from tests.unit.node.material import signer
+from tests.unit.node.material import agent, signer
 
 __all__ = ["ada", "background", "here", "material", "node"]  # fixtures
 
@@ -95,3 +97,15 @@ def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal
         background.do(enact(version="1.0.2", required_caps=["mail"]))
     assert [item["state"] for item in done("proposal", "list")["proposals"]] == ["applied", "applied", "rejected"]
     assert done("module", "show", "counter")["manifest"]["version"] == "1.0.1"
+
+
+def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
+    workshop = developing._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.TEXT)
+
+    def is_shown(kind: str) -> bool:
+        taken = {"actor_id": "eve", "kind": kind, "payload": {}}
+        event = {"event_id": 1, "tick": 1, "kind": "action.taken", "payload": taken, "caused_by": ""}
+        return workshop._is_news(event, Text(kind))
+
+    assert not all(is_shown("town.work") for _ in range(10))
+    assert is_shown("town.buy")
