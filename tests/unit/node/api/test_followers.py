@@ -185,3 +185,14 @@ class TestWaiting:
             await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
             block = await asyncio.wait_for(waiting, PATIENCE)
         assert (block["height"], [event["kind"] for event in block["events"]]) == (3, ["agent.registered"])
+
+    async def test_a_program_that_looks_for_events_of_the_past_has_no_other_blocks_read(
+        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        await walk(http, 2)
+        await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
+        await committed(http, agent("cleo").act("agent.register", {"position": [0, 0]}))
+        read = count_reads(node.node.ledger, monkeypatch)
+        async with GatewayClient(http.url) as client:
+            found = [block["height"] async for block in client.events(1, to=4, wanted=EventFilter((), "bob"))]
+        assert (found, read) == ([3], [3])
