@@ -93,6 +93,7 @@ class Executor:
         self._room: int | None = None
         """How many actions are tried in a block, where modules have used up what a step may cost: else each block would
         be made several times over."""
+        self._too_many = 0
 
     @property
     def ahead(self) -> str | None:
@@ -168,11 +169,14 @@ class Executor:
             # Where modules have used up what a step may cost, actions would be refused that fit the next block.
             too_much = execution.exhausted or len(encoded) + len(encode(batch)) > PROPOSAL_BYTES
             if len(actions) > 1 and too_much:
+                self._too_many = len(actions)
                 # Once it is known how many fit, it is seldom much less.
                 actions = actions[: len(actions) // 2 if self._room is None else len(actions) * 3 // 4]
                 continue
-            # For next time a few more, as they may cost less then; and all, once none has been left out.
-            self._room = len(actions) + len(actions) // 16 + 1 if len(actions) < waiting else None
+            # For next time a few more, as they may cost less then; many more once they clearly do; and all, once none
+            # has been left out.
+            more = len(actions) if len(actions) >= 2 * self._too_many else len(actions) // 16 + 1
+            self._room = len(actions) + more if len(actions) < waiting else None
             self._keep(content_id(encoded), execution)
             return block, batch
 

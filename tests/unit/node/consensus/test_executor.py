@@ -126,6 +126,25 @@ class TestBuilding:
                 assert await maker.build(1, Round(1, 4))
         assert tried[7:] == [5, 32, 16, 8], "once all have found room, all are tried"
 
+    async def test_blocks_soon_grow_again_after_a_few_actions_that_took_all(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        made, tried = executor_module.make_block, []
+
+        def used_up_at_first(chain: Any, actions: Any, *given: Any, **more: Any) -> Any:
+            tried.append(len(actions))
+            block, batch, execution = made(chain, actions, *given, **more)
+            return block, batch, dataclasses.replace(execution, exhausted=len(tried) <= 5)
+
+        monkeypatch.setattr(executor_module, "make_block", used_up_at_first)
+        async with rig(tmp_path) as it:
+            maker = executor(it, tmp_path)
+            for number in range(32):
+                it.mempool.add(register(f"a{number}"))
+            for attempt in range(7):
+                assert await maker.build(1, Round(1, attempt))
+        assert tried == [32, 16, 8, 4, 2, 1, 2, 3, 4, 8, 16, 32]
+
     async def test_a_chain_that_moves_on_meanwhile_does_no_harm(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
