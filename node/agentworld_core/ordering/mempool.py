@@ -120,6 +120,11 @@ class Mempool:
         actor = self._actors.get(actor_id)
         return [] if actor is None else [actor.actions[nonce][0] for nonce in actor.nonces]
 
+    def lowest_nonce(self, actor_id: str) -> int | None:
+        """Returns the nonce of the first waiting action of an actor, None when none waits."""
+        actor = self._actors.get(actor_id)
+        return None if actor is None else actor.nonces[0]
+
     def add(
         self,
         action: ActionEnvelope,

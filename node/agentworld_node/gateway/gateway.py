@@ -390,11 +390,16 @@ class GatewayRole:
             self._own.pop(action_id, None)
         self._waiters.release(action_ids)
         if bundle.block.height != self.ledger.begun_at:
-            self._drop_stale({action.actor_id for action in bundle.batch.actions})
+            self._drop_stale({action.actor_id for action in bundle.batch.actions if self._may_spoil(action)})
             return
         # What waits may be in a block before this one, which this node has not seen. Then others have the receipt.
         self._drop_stale({waiting.action.actor_id for waiting in self.mempool})
         self._dropped.clear()
+
+    def _may_spoil(self, action: ActionEnvelope) -> bool:
+        """True when a committed action may have used up the nonce of one that waits, or bound its actor to a key."""
+        lowest = self.mempool.lowest_nonce(action.actor_id)
+        return lowest is not None and (lowest <= action.nonce or action.action_kind == AGENT_REGISTER)
 
     def _drop_stale(self, actors: Iterable[str]) -> None:
         """Drops waiting actions of these actors whose nonce or key the new state refuses for good."""

@@ -498,6 +498,21 @@ class TestOutcome:
             assert len(it.mempool) == 0
             assert dict(role._own) == {}
 
+    async def test_of_what_waits_only_that_is_dropped_which_a_block_has_spoilt(self, tmp_path: Path) -> None:
+        chain = Chain()
+        chain.commit(register("ada"))
+        async with rig(tmp_path, chain) as it:
+            role = it.gateway()
+            await it.apply(*chain.bundles)
+            first, second = (action("ada", "agent.move", {"to": [n, n]}, n) for n in (1, 2))
+            rival = register("bob", 7, key="another")
+            await role.submit([second, rival])
+            chain.commit(first, register("bob"))
+            await it.apply(chain.bundles[1])
+            assert [one.action for one in it.mempool] == [second]
+            with pytest.raises(Unauthorized):
+                role.receipt(rival.action_id)
+
     async def test_what_is_unknown_is_not_found(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
