@@ -9,7 +9,7 @@ use curve25519_dalek::constants::ED25519_BASEPOINT_TABLE;
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsBasepointTable};
 use curve25519_dalek::traits::BasepointTable;
 use curve25519_dalek::Scalar;
-use ed25519_dalek::{Signature, VerifyingKey};
+use ed25519_dalek::{Signature, Verifier, VerifyingKey};
 use pyo3::prelude::*;
 use sha2::{Digest, Sha512};
 
@@ -40,7 +40,7 @@ pub fn verifies(public_key: &[u8], signature: &[u8], data: &[u8]) -> bool {
     let (Ok(key), Ok(signature)) = (public_key.try_into(), Signature::from_slice(signature)) else { return false };
     match table_of(key) {
         Some(table) => verifies_by_table(key, &table, &signature, data),
-        None => VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(data, &signature).is_ok()),
+        None => VerifyingKey::from_bytes(key).is_ok_and(|key| !key.is_weak() && key.verify(data, &signature).is_ok()),
     }
 }
 

@@ -260,17 +260,15 @@ def schema_number(data: bytes) -> int | None:
 
 def encode_value(value: Value) -> bytes:
     """Returns the deterministic encoding of data without a schema."""
-    return _encode_value(value, 0)
+    return native.write_value(value, 0) or _encode_value(value, 0)
 
 
 def encode_nested(value: Value) -> bytes:
     """Returns the deterministic encoding of data around data that has been decoded, which makes it nest deeper."""
-    return _encode_value(value, -MAX_DEPTH)
+    return native.write_value(value, -MAX_DEPTH) or _encode_value(value, -MAX_DEPTH)
 
 
 def _encode_value(value: Value, depth: int) -> bytes:
-    if (written := native.write_value(value, depth)) is not None:
-        return written
     try:
         return cbor2.dumps(quick_value(value, depth))
     except (Refused, UnicodeEncodeError):
@@ -280,10 +278,9 @@ def _encode_value(value: Value, depth: int) -> bytes:
 def decode_value(data: bytes, *, limit: int = DEFAULT_LIMIT) -> Value:
     """Returns the data whose one encoding is ``data``; the same errors as ``decode``."""
     _check_size(data, limit)
-    if (read := native.read_value(data)) is not None:
-        return typing.cast("Value", read[0])
-    value: Value = _load(data)
-    if encode_value(value) != data:
+    read = native.read_value(data)
+    value: Value = _load(data) if read is None else read[0]
+    if read is None and encode_value(value) != data:
         raise MalformedEncoding("is not the deterministic encoding of its value")
     return value
 

@@ -49,6 +49,7 @@ MAX_COORDINATE = 2**53 - 1
 KEPT_PAYLOAD_BYTES = 256
 """Larger payloads are not kept decoded, which may take seventy times the memory."""
 MAX_CLOCK_AHEAD_MS = 300_000
+_NONE = frozenset[str]()
 
 
 def make_action(
@@ -234,8 +235,8 @@ def check_payload(kind: str, payload: Value) -> Payload:
     fields = _FIELDS.get(kind)
     if fields is None:
         return _custom_payload(payload)
-    optional = OPTIONAL_FIELDS.get(kind, frozenset())
-    if not isinstance(payload, dict) or payload.keys() - optional != fields.keys() - optional:
+    optional = OPTIONAL_FIELDS.get(kind, _NONE)
+    if not isinstance(payload, dict) or not (payload.keys() == fields.keys() or payload.keys() ^ fields <= optional):
         more = f", and maybe {', '.join(sorted(optional))}" if optional else ""
         needed = ", ".join(sorted(fields.keys() - optional))
         example = f"such as {EXAMPLES[kind]}" if kind in EXAMPLES else None
@@ -261,11 +262,8 @@ def _custom_payload(payload: Value) -> Payload:
 
 
 def _take_position(value: Value, field: str) -> None:
-    if not (
-        isinstance(value, list)
-        and len(value) == 2
-        and all(type(item) is int and -MAX_COORDINATE <= item <= MAX_COORDINATE for item in value)
-    ):
+    x, y = value if isinstance(value, list) and len(value) == 2 else (None, None)
+    if not (type(x) is int and type(y) is int and abs(x) <= MAX_COORDINATE and abs(y) <= MAX_COORDINATE):
         raise InvalidField(f"must be a list of two integers within ±{MAX_COORDINATE}", field=field)
 
 
