@@ -74,7 +74,7 @@ def _cometbft(setting: Setting, ours: Validators, peer: CometBft, *, signed: boo
         peer=name,
         ours=mine,
         theirs=theirs,
-        goal=1.5 if signed else 1.0,
+        goal=3.0 if signed else 1.0,
         ceiling=_ceiling,
         ceiling_name=f"{VALIDATORS} verifications of each action on {os.cpu_count()} cores",
         check=lambda: ours.wrong() or peer.wrong(),

@@ -7,22 +7,34 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import random
 import resource
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 
+from agentworld.modules import read_module
+from agentworld_client.submit import Agent
+from agentworld_core.codec import decode, encode
+from agentworld_core.ledger.chain import ChainState
+from agentworld_core.ledger.genesis import chain_from_genesis
+from agentworld_core.ledger.validate import replay_bundle
+from agentworld_core.messages import ActionEnvelope, BlockBundle
 from agentworld_core.planning.cluster import NEW_WORLD
+from agentworld_sandbox import WasmSandbox
 from tests.bench.harness import Case, Setting, cpu
-from tests.bench.native import ACTIONS, replay_of
+from tests.bench.material import VALIDATOR, agent_signer, moves, next_block, populated
 from tests.bench.processes import cpu_seconds, memory_mib
+from tests.bench.rows import AT_ONCE, RULES
 from tests.bench.validators import ACTORS, Validators
+from tests.unit.node.material import WORLD, make_genesis
 
 VALIDATORS = 4
 CALM_RATE = 8
 """So few actions a second that each has a block of its own."""
 BUSY_RATE = 40
+REPLAYED, REPEATS, ROWS = 100, 20, 2_000
 _numbers = itertools.count()
 
 
@@ -31,13 +43,45 @@ def cases(setting: Setting) -> Iterator[Case]:
     yield from _commits(setting)
     yield from _latencies(setting)
     yield from _starts(setting)
-    count = setting.size(ACTIONS, 8)
-    replay = replay_of(count)
-    yield _at_most(0.00015, f"replay of an action, in a block of {count}", lambda: cpu(replay, items=count))
+    yield from _replays(setting)
     with _world(setting, count=1) as world:
         key = str(setting.folder / "key.pem")
         for words in (["keys", "generate", "--force", key], ["head", "--gateway", world.urls[0]]):
             yield _at_most(0.3, f"processor time of `agentworld {words[0]}`", lambda words=words: _command(words))  # type: ignore[misc]
+
+
+def _replays(setting: Setting) -> Iterator[Case]:
+    count, script = setting.size(REPLAYED, 4), setting.folder / "town.py"
+    script.write_text(RULES, encoding="utf-8")
+    genesis = make_genesis((VALIDATOR,), NEW_WORLD, modules=[read_module(script)])
+    people = [Agent(agent_signer(f"p{n}"), world_id=WORLD, actor_id=f"p{n}") for n in range(count)]
+    chain = chain_from_genesis(genesis, sandbox=WasmSandbox())
+    fills = [{"first": first, "end": first + AT_ONCE} for first in range(0, ROWS, AT_ONCE)]
+    for actions in (
+        [one.act("agent.register", {"position": [0, 0]}) for one in people],
+        [people[0].act("town.fill", fill) for fill in fills],
+    ):
+        bundle, execution = next_block(chain, actions)
+        chain = execution.chain_after(bundle.block)
+    dice = random.Random(1)
+    trades = [one.act("town.trade", {"who": [f"p{n:07}" for n in dice.sample(range(ROWS), 3)]}) for one in people]
+    plain = populated(chain_from_genesis(make_genesis((VALIDATOR,), NEW_WORLD)), 0, actors=count)
+    yield _replay(0.00004, "a plain action", plain, moves(count, actors=count))
+    yield _replay(0.0002, "an action whose rule changes 3 rows", chain, trades)
+
+
+def _replay(limit: float, what: str, chain: ChainState, actions: Sequence[ActionEnvelope]) -> Case:
+    bundle, execution = next_block(chain, actions)
+    assert all(receipt.ok for receipt in execution.receipts)
+
+    def replay() -> float:
+        # Each is read anew, so that nothing is known of it but that its signatures are right.
+        bundles = [decode(BlockBundle, encode(bundle)) for _ in range(REPEATS)]
+        return cpu(
+            lambda: [replay_bundle(chain, one, verified=bool).block for one in bundles], items=REPEATS * len(actions)
+        )
+
+    return _at_most(limit, f"replay of {what}, {len(actions)} in a block, beside its signature", replay)
 
 
 def _commits(setting: Setting) -> Iterator[Case]:
@@ -57,7 +101,7 @@ def _commits(setting: Setting) -> Iterator[Case]:
             return run.cpu_cost / VALIDATORS - min(resting) * run.seconds / sent
 
         yield _at_most(0.005, "processor time of an idle node in a second", idle)
-        yield _at_most(0.008, f"processor time of a commit, each of {VALIDATORS}", commit)
+        yield _at_most(0.005, f"processor time of a commit, each of {VALIDATORS}", commit)
 
 
 def _latencies(setting: Setting) -> Iterator[Case]:

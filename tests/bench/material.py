@@ -74,7 +74,7 @@ def unsynced() -> Iterator[None]:
         yield
 
 
-def populated(chain: ChainState, objects: int) -> ChainState:
+def populated(chain: ChainState, objects: int, *, actors: int = 16) -> ChainState:
     """The chain with actors and so many objects more in its state, as if all had been there at genesis."""
-    tree = state_of(objects, base=chain.tree)
+    tree = state_of(objects, base=chain.tree, actors=actors)
     return dataclasses.replace(chain, tree=tree, snapshot_tree=tree)

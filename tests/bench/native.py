@@ -28,7 +28,7 @@ def cases(setting: Setting) -> Iterator[Case | LeftOut]:
     work: dict[str, Callable[[], object]] = {
         f"reading a message of {count} actions": lambda: decode(Actions, message),
         "the same with every check of an action": lambda: _read_and_check(message),
-        f"replaying a block of {count} actions, with all checks": replay_of(count),
+        f"replaying a block of {count} actions, with all checks": _replay_of(count),
     }
     for name, once in work.items():
         yield Case(
@@ -41,7 +41,7 @@ def cases(setting: Setting) -> Iterator[Case | LeftOut]:
         )
 
 
-def replay_of(count: int) -> Callable[[], object]:
+def _replay_of(count: int) -> Callable[[], object]:
     """Returns what replays a block of so many actions from its bytes, as an auditor does."""
     chain = populated(chain_from_genesis(make_genesis((VALIDATOR,))), 0)
     bundle = encode(next_block(chain, moves(count))[0])
