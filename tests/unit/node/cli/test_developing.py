@@ -100,7 +100,7 @@ def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal
 
 
 def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
-    workshop = developing._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.TEXT)
+    workshop = developing._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
 
     def is_shown(kind: str) -> bool:
         taken = {"actor_id": "eve", "kind": kind, "payload": {}}
