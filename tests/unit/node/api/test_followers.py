@@ -131,7 +131,19 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
             assert (None if shown is None else json.loads(shown)) == wanted.block(block), wanted
 
 
+def test_who_is_slow_gets_no_block_behind_the_last_that_he_wants() -> None:
+    follower = followers.Follower(EventFilter(), 1, 2, lambda: False)
+    for height in (1, 2, 3):
+        follower.take(height, BlockText({"height": height, "outcomes": [], "events": []}))
+    assert [height for height, _ in follower.found] == [1, 2]
+
+
 class TestWaiting:
+    async def test_a_stream_of_an_agent_holds_no_memory_for_compression(self, http: Http) -> None:
+        for query, encoding in (("", "gzip"), ("?agent=ada", None)):
+            async with http.session.get(f"{http.url}/v1/events{query}", headers={"Accept-Encoding": "gzip"}) as answer:
+                assert answer.headers.get("Content-Encoding") == encoding
+
     async def follow(self, http: Http, query: str) -> list[dict[str, Any]]:
         async with asyncio.timeout(PATIENCE), http.session.get(f"{http.url}/v1/events?{query}") as response:
             lines = (await response.text()).split("\n")
@@ -173,3 +185,14 @@ class TestWaiting:
             await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
             block = await asyncio.wait_for(waiting, PATIENCE)
         assert (block["height"], [event["kind"] for event in block["events"]]) == (3, ["agent.registered"])
+
+    async def test_a_program_that_looks_for_events_of_the_past_has_no_other_blocks_read(
+        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        await walk(http, 2)
+        await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
+        await committed(http, agent("cleo").act("agent.register", {"position": [0, 0]}))
+        read = count_reads(node.node.ledger, monkeypatch)
+        async with GatewayClient(http.url) as client:
+            found = [block["height"] async for block in client.events(1, to=4, wanted=EventFilter((), "bob"))]
+        assert (found, read) == ([3], [3])
