@@ -91,9 +91,11 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
         monkeypatch.setenv("AGENTWORLD_DATA", str(local.data))
         async with session(rules, tmp_path / "dev") as dev, AsyncExitStack() as stack:
             await dev.says("town 1.0.0 is in force")
-            words = ("--agent", "bob,cleo", "--http", 0, "--record", folder, "-o", "json")
+            words = ("--agent", "bob,cleo,dan", "--http", 0, "--record", folder, "-o", "json")
             process = await stack.enter_async_context(mcp_process(*words))
             served = await first_line(process)
+            async with on_http(served, "dan", mode="legacy") as dan:
+                await dan.list_tools()  # and is gone when they change
             command = [*CLI, "mcp", "--agent", "ada", "--record", str(folder), "--model", "by hand"]
             stdio = StdioServerParameters(command=command[0], args=command[1:], env=dict(os.environ))
             async with (
