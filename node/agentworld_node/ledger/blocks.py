@@ -57,7 +57,8 @@ def put_bundle(world: WorldFile, bundle: BlockBundle, *, execution: Execution | 
             world.forget(own)  # they move to the others of their block
         else:
             results, receipts = [execution.blobs[item] for item in own], execution.receipts
-            world.put(data for name, data in execution.blobs.items() if name not in own)
+            if snapshot := [data for name, data in execution.blobs.items() if name not in own]:
+                world.put(snapshot)
         put_parts(world, bundle, results, receipts)
         if execution is not None:  # else it is noted when somebody looks for events
             events = index_of((event.kind, event.payload) for event in execution.events)

@@ -51,7 +51,7 @@ class FileSystem:
 
     synchronous = "FULL"
     """What SQLite calls a transaction that is on the disk when it has ended."""
-    quick_seconds = 0.002
+    quick_seconds = 0.01
     """What a sync may take to be done on the event loop, which is cheaper than handing it to a thread."""
 
     def make_folder(self, path: Path) -> bool:

@@ -48,6 +48,7 @@ class SqliteFile(ABC):
         self._path = path
         self._files = files
         self._lock = threading.RLock()
+        self._is_patient = self._was_patient = True
         with self._typed():
             self._connection = sqlite3.connect(
                 uri or path.absolute().as_uri(),
@@ -139,17 +140,20 @@ class SqliteFile(ABC):
     def _using(self) -> Iterator[sqlite3.Connection]:
         """Yields the connection to one thread at a time."""
         with self._lock, self._typed():
+            if self._is_patient != self._was_patient:
+                self._connection.execute(f"PRAGMA busy_timeout={1000 * self.patience_seconds * self._is_patient:.0f}")
+                self._was_patient = self._is_patient
             yield self._connection
 
     @contextmanager
     def impatient(self) -> Iterator[None]:
         """Lets what is done inside raise Busy at once, and not wait for another process."""
-        with self._using() as connection:
-            connection.execute("PRAGMA busy_timeout=0")
+        with self._lock:
+            self._is_patient = False
             try:
                 yield
             finally:
-                connection.execute(f"PRAGMA busy_timeout={round(1000 * self.patience_seconds)}")
+                self._is_patient = True
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:

@@ -13,7 +13,7 @@ import sqlite3
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -236,16 +236,16 @@ class WorldFile(SqliteFile):
                 self._reader.close()
         super().close()
 
-    @contextmanager
-    def transaction(self, *, durable: bool = True) -> Iterator[sqlite3.Connection]:
+    def transaction(self, *, durable: bool = True) -> AbstractContextManager[sqlite3.Connection]:
         """Writes what is done inside as a whole, or nothing of it; one inside of another is a part of that.
 
         It is on the disk at the end. What need not be ``durable`` is there once a later one is.
         """
+        return nullcontext(self._connection) if self._writer == threading.get_ident() else self._whole(durable=durable)
+
+    @contextmanager
+    def _whole(self, *, durable: bool) -> Iterator[sqlite3.Connection]:
         with self._lock:
-            if self._writer:
-                yield self._connection
-                return
             self._set_synchronous(self._files.synchronous if durable else "NORMAL")
             with self._transaction() as connection:
                 self._writer, changed = threading.get_ident(), connection.total_changes
@@ -378,7 +378,7 @@ class WorldFile(SqliteFile):
             raise TooLarge(f"a blob may have {MAX_BLOB_BYTES} bytes", field="blob", value=large)
         with self.transaction(durable=durable):
             new = self.lacking(given)
-            if damaged := self.wrong(given.keys() - new):
+            if len(new) < len(given) and (damaged := self.wrong(given.keys() - new)):
                 self.forget(damaged)
                 new += damaged
             if new:
