@@ -23,7 +23,7 @@ from tests.bench.harness import Case, LeftOut, Setting
 from tests.bench.material import agent_signer
 from tests.bench.processes import LoadRun
 from tests.bench.pysyncobj_peer import PySyncObjNodes, pysyncobj_nodes
-from tests.bench.validators import Validators
+from tests.bench.validators import ACTORS, AGENTS, Validators
 from tests.unit.node.material import WORLD
 
 VALIDATORS = 4
@@ -38,6 +38,7 @@ _numbers = itertools.count()
 def cases(setting: Setting) -> Iterator[Case | LeftOut]:
     """Yields throughput, processor time and latency against both peers, the ceiling, and the growth with n."""
     with Validators(_folder(setting), count=VALIDATORS) as ours:
+        ours.load(AGENTS - ACTORS, chunk=CHUNK, in_flight=IN_FLIGHT)  # all are registered before anybody moves
         try:
             for signed in (False, True):
                 with ExitStack() as stack:

@@ -22,7 +22,7 @@ def cases(setting: Setting) -> Iterator[Case]:
     with town_of(RATE * PAUSE, setting.folder / "lasting") as world:
         begin(world, RATE * PAUSE)
         for minute in range(minutes):
-            world.load(setting.size(60, 1) * RATE, chunk=10, in_flight=16, rate=RATE)
+            world.load(setting.size(60, 1) * RATE, chunk=50, in_flight=16, rate=RATE)
             sizes.append(mean(memory_mib(pid, OWN) for pid in world.pids))
             print(f"lasting   minute {minute + 1}: {sizes[-1]:.1f} MiB", flush=True)
         yield Case(
