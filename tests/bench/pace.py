@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from agentworld_core.planning.cluster import NEW_WORLD
 from tests.bench.harness import Case, Setting
 from tests.bench.processes import LoadRun
-from tests.bench.validators import Validators
+from tests.bench.validators import ACTORS, AGENTS, Validators
 
 VALIDATORS = 4
 CALM_RATE = 20
@@ -34,6 +34,8 @@ def cases(setting: Setting) -> Iterator[Case]:
         Validators(folder / "new", count=VALIDATORS, parameters=NEW_WORLD) as ours,
         Validators(folder / "slow", count=VALIDATORS, parameters=SLOW) as theirs,
     ):
+        for side in (ours, theirs):
+            side.load(AGENTS - ACTORS, chunk=256, in_flight=6)  # all are registered before anybody moves
 
         def case(what: str, measure: Callable[[Validators], LoadRun], value: Callable[[LoadRun], float]) -> Case:
             return Case(
