@@ -54,15 +54,15 @@ def in_both(
 class _Module:
     """A script as it is when a call begins: in the interpreter of rules, and in this one."""
 
-    def __init__(self, path: Path, scripts: Any) -> None:
-        """Raises what building or importing the script raises."""
+    def __init__(self, path: Path, source: bytes | None, scripts: Any) -> None:
+        """Raises what building or importing the script raises; ``source`` is that of ``NativeScript``."""
         module_id = scripts.module_id_of(path.name)
-        files = scripts.files_of(module_id, path.name, path.read_bytes(), path.parent)
+        files = scripts.files_of(module_id, path.name, source or path.read_bytes(), path.parent)
         used = [path.parent / name for _, name, _ in files if name[0] != "<"]
         self._contents = {file: file.read_bytes() for file in used}
         self._scripts = scripts
         self._memory, _ = scripts.run(module_id, files)
-        self._native = NativeScript(path)
+        self._native = NativeScript(path, source)
 
     def is_current(self) -> bool:
         """True while none of its files has changed."""
@@ -98,16 +98,18 @@ def _code_of(function: Callable[..., Any]) -> tuple[str, int]:
 
 _modules: dict[Path, _Module | None] = {}
 """By their files; None for a file that cannot be a module."""
+_sources: dict[Path, bytes | None] = {}
+"""Their texts, where parameters were set."""
 
 
 def _module_of(rule: Callable[..., Any]) -> _Module | None:
     path = Path(rule.__globals__.get("__file__") or "")
-    known = _modules.get(path)
-    if path.suffix == ".py" and (path not in _modules or (known and not known.is_current())):
+    known, source = _modules.get(path), rule.__globals__.get("__source__")
+    if path.suffix == ".py" and (_sources.get(path, b"") != source or (known and not known.is_current())):
         scripts = _scripts()
-        _modules[path] = None
+        _modules[path], _sources[path] = None, source
         with contextlib.suppress(Exception, Refused, SystemExit):  # such a file is no module, and may be a good test
-            _modules[path] = _Module(path, scripts) if scripts else None
+            _modules[path] = _Module(path, source, scripts) if scripts else None
     return _modules.get(path)
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import multiprocessing
 from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import Executor, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any
 
@@ -18,7 +19,12 @@ _BROKEN = """a process has ended before its run. Each one imports the model, so
 
 
 def batch_run(
-    model: Model, parameters: Mapping[str, Any], *, iterations: int = 1, number_processes: int = 1
+    model: Model,
+    parameters: Mapping[str, Any],
+    *,
+    iterations: int = 1,
+    number_processes: int = 1,
+    executor: Executor | None = None,
 ) -> list[dict[str, Any]]:
     """Returns the results of all runs as rows for ``pandas.DataFrame``, each with its seed and parameters.
 
@@ -27,7 +33,12 @@ def batch_run(
 
     Several processes import the model. So it must be a function of a file, which a notebook is not, and a script calls
     this below ``if __name__ == "__main__":``. Otherwise BrokenProcessPool says so.
+
+    An ``executor`` makes the runs instead, such as that of a cluster, and stays open. The rows are the same, in the
+    same order. The error of the first run that fails is raised, with a note that says which it was.
     """
+    if executor is not None and number_processes != 1:
+        raise ValueError("an executor has its own number of processes: leave number_processes out")
     choices = [
         list(value) if isinstance(value, list | tuple | set | range) else [value] for value in parameters.values()
     ]
@@ -36,16 +47,32 @@ def batch_run(
         for chosen in itertools.product(*choices)
         for seed in range(iterations)
     ]
+    if executor is not None:
+        return _spread(executor, model, runs)
     if number_processes == 1:
         return [row for run in runs for row in _rows(model, run)]
     # A fresh interpreter each, because this one may have threads.
     with ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")) as pool:
         try:
-            return [row for rows in pool.map(_rows, itertools.repeat(model), runs) for row in rows]
+            return _spread(pool, model, runs)
         except BrokenProcessPool as error:
             raise BrokenProcessPool(_BROKEN) from error
 
 
+def _spread(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    # As one function without arguments: Dask would take lists and tuples among them for something to compute.
+    waiting = [executor.submit(functools.partial(_rows, model, run)) for run in runs]
+    try:
+        return [row for future in waiting for row in future.result()]
+    finally:
+        for future in waiting:
+            future.cancel()
+
+
 def _rows(model: Model, run: dict[str, Any]) -> list[dict[str, Any]]:
-    found = model(**run)
-    return [{**run, **row} for row in ([found] if isinstance(found, Mapping) else found)]
+    try:
+        found = model(**run)
+        return [{**run, **row} for row in ([found] if isinstance(found, Mapping) else found)]
+    except Exception as error:
+        error.add_note(f"in the run with {run}")
+        raise

@@ -5,9 +5,10 @@ from __future__ import annotations
 import atexit
 import functools
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from agentworld.values import alone
 from agentworld_client.extras import how_to_install
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
@@ -22,11 +23,20 @@ def is_script(path: Path) -> bool:
     return path.suffix.lower() == ".py"
 
 
-def read_module(path: Path) -> GenesisModule:
-    """Returns the module of a script of rules, or of a .wasm file with its manifest, NAME.json or manifest.json."""
+def read_scripts(paths: Iterable[Path]) -> dict[Path, bytes]:
+    """Returns the texts of those files that are rules in Python."""
+    return {path: _read(path) for path in paths if is_script(path)}
+
+
+def read_module(path: Path, source: bytes | None = None) -> GenesisModule:
+    """Returns the module of a script of rules, or of a .wasm file with its manifest, NAME.json or manifest.json.
+
+    ``source`` is the text of a script, where it is not to be read from the file.
+    """
     if is_script(path):
         around = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
-        return _built(path, _read(path), around)
+        with alone:
+            return _built(path, source or _read(path), around)
     code = _read(path)
     own = path.with_suffix(".json")
     manifest = own if own.exists() else path.with_name("manifest.json")

@@ -19,13 +19,14 @@ def payload_of(function: Callable[..., Any]) -> dict[str, Any] | None:
     if code is None or code.co_argcount + code.co_kwonlyargcount < 3:
         return None
     linecache.checkcache(code.co_filename)
-    lines = tuple(linecache.getlines(code.co_filename, function.__globals__))
-    return _payloads(code.co_filename, lines).get(code.co_firstlineno)
+    around = inspect.unwrap(function).__globals__
+    source = around.get("__source__") or "".join(linecache.getlines(code.co_filename, around))  # see NativeScript
+    return _payloads(code.co_filename, source).get(code.co_firstlineno)
 
 
 @functools.lru_cache(maxsize=64)
-def _payloads(path: str, lines: tuple[str, ...]) -> dict[int, dict[str, Any] | None]:
+def _payloads(path: str, source: str | bytes) -> dict[int, dict[str, Any] | None]:
     """Returns what the rules of a script take, by the lines where they begin."""
-    tree = ast.parse("".join(lines))
+    tree = ast.parse(source)
     signatures = Signatures(Path(path).name, tree)
     return {rule.decorator_list[0].lineno: signatures.payload(rule) for rule, _ in rules_for_actions(tree)}

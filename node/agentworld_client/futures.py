@@ -12,11 +12,12 @@ from typing import Any
 
 from agentworld_client.documents import document, receipt_document
 from agentworld_client.errors import VerificationFailed
+from agentworld_client.history import state_at
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value, decode, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, MalformedEncoding
-from agentworld_core.ledger.first_state import FirstState, first_state
+from agentworld_core.ledger.first_state import FirstState, first_state, keys_in, with_keys
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptList, manifest_of, split_modules
 
@@ -135,7 +136,10 @@ def _new_modules(genesis: Genesis, start: int) -> tuple[str, ...]:
 async def _check(origin: FirstState, source: WorldSource, genesis: Genesis) -> None:
     height = origin.height
     found = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
-    if found != origin.state_root:
+    if found == origin.state_root:
+        return
+    # In a program the agents have other keys. With their own ones it must be that very state.
+    if with_keys(origin, keys_in(await state_at(source, genesis, height))).state_root != found:
         says = f"the state root there is {found}, and the other world says that it goes on from {origin.state_root}"
         raise VerificationFailed(says, height=height, cause_code=HashMismatch.code, place="block.state_root")
 

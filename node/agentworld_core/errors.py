@@ -48,6 +48,10 @@ class AgentWorldError(Exception):
         self.retry_after_ms = retry_after_ms
         self._reason = reason
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # For another process. Python would call the class with the message alone, which some do not take.
+        return _bare, (type(self), self.args), vars(self)
+
     @property
     def reason(self) -> str:
         """The stable word for why."""
@@ -84,6 +88,10 @@ class AgentWorldError(Exception):
         if self.value is not None:
             text = f"{text} (got {str(self.value)[:200]!r})"
         return f"{text}; {self.remedy}" if self.remedy else text
+
+
+def _bare(kind: type[AgentWorldError], args: tuple[object, ...]) -> AgentWorldError:
+    return kind.__new__(kind, *args)
 
 
 class InvalidField(AgentWorldError):

@@ -9,6 +9,7 @@ world id, so none is taken in both.
 from __future__ import annotations
 
 import zlib
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Annotated
 
@@ -44,13 +45,6 @@ class FirstState:
 
 def state_of(chain: ChainState) -> FirstState:
     """Returns the state at the head of a chain; raises TooLarge when no genesis could carry it."""
-    entries = list(chain.tree.items())
-    data = encode(StateChunk(keys=tuple([key for key, _ in entries]), values=tuple([value for _, value in entries])))
-    packed = zlib.compress(data)
-    if len(data) > MAX_STATE_BYTES or len(packed) > MAX_PACKED_BYTES:
-        sizes = f"{len(data)} bytes, {len(packed)} when packed"
-        says = f"the state has {sizes}, and a genesis carries {MAX_STATE_BYTES}, {MAX_PACKED_BYTES} when packed"
-        raise TooLarge(says, field="height", value=chain.height)
     governors = {entry.key_id for item in chain.directories for entry in item.directory.governance}
     return FirstState(
         world_id=chain.world_id,
@@ -58,8 +52,32 @@ def state_of(chain: ChainState) -> FirstState:
         height=chain.height,
         state_root=chain.state_root,
         governance=tuple(sorted(governors)),
-        entries=packed,
+        entries=_packed(chain.tree, chain.height),
     )
+
+
+def with_keys(first: FirstState, keys: Mapping[str, bytes]) -> FirstState:
+    """Returns the state in which these agents have other public keys, and so with another root than its block has."""
+    tree = _unpacked(first)
+    found = [(name, record) for name in keys if (record := AgentRecord.read(tree, name)) is not None]
+    tree = tree.update({AgentRecord.key(name): replace(one, public_key=keys[name]).encode() for name, one in found})
+    return replace(first, state_root=tree.root, entries=_packed(tree, first.height))
+
+
+def keys_in(tree: Tree) -> dict[str, bytes]:
+    """Returns the public keys of all agents by their ids."""
+    return {key.partition(b"/")[2].decode(): AgentRecord.decode(data).public_key for key, data in tree.items(b"agent/")}
+
+
+def _packed(tree: Tree, height: int) -> bytes:
+    entries = list(tree.items())
+    data = encode(StateChunk(keys=tuple([key for key, _ in entries]), values=tuple([value for _, value in entries])))
+    packed = zlib.compress(data)
+    if len(data) > MAX_STATE_BYTES or len(packed) > MAX_PACKED_BYTES:
+        sizes = f"{len(data)} bytes, {len(packed)} when packed"
+        says = f"the state has {sizes}, and a genesis carries {MAX_STATE_BYTES}, {MAX_PACKED_BYTES} when packed"
+        raise TooLarge(says, field="height", value=height)
+    return packed
 
 
 def first_state(genesis: Genesis) -> FirstState | None:

@@ -52,7 +52,7 @@ from agentworld_node.cli.local import (
     remember,
     words_for,
 )
-from agentworld_node.cli.module_files import ModuleFile, needed_files, read_module
+from agentworld_node.cli.module_files import ModuleFile, Settings, needed_files, parameters_of, read_module
 from agentworld_node.cli.output import Output, console, print_error, print_json
 from agentworld_node.cli.repeats import Repeats
 from agentworld_node.cli.script_hints import example_of, start_of
@@ -83,6 +83,7 @@ async def dev(
         typer.Argument(metavar="FILE…", help="Rules in Python, or modules with their manifests beside them."),
     ],
     *,
+    settings: Settings = None,
     fresh: Annotated[
         bool, typer.Option("--fresh", help="Begin again: delete the past of the world that this command made.")
     ] = False,
@@ -107,7 +108,8 @@ async def dev(
     in force. A world that this command starts ends with it, and goes on where it was the next time. What happens again
     and again is counted, and said every ten seconds.
     """
-    sources = [_Source(file) for file in files]
+    parameters = parameters_of(files, settings)
+    sources = [_Source(file, parameters.get(file)) for file in files]
     folder = own_folder(files[0])
     address = gateway or running_gateway(folder)
     if fresh:
@@ -116,7 +118,7 @@ async def dev(
     async with contextlib.AsyncExitStack() as stack:
         world: asyncio.Task[None] | None = None
         if address is None:
-            own = await stack.enter_async_context(_own_world(folder, files, output))
+            own = await stack.enter_async_context(_own_world(folder, files, settings or [], output))
             address, world = own[0], own[1]
         workshop = await stack.enter_async_context(_workshop(address, _name_of(files[0]), output))
         loop = asyncio.get_running_loop()
@@ -176,7 +178,7 @@ def _begin_again(folder: Path, gateway: str | None) -> None:
 
 @contextlib.asynccontextmanager
 async def _own_world(
-    folder: Path, files: Sequence[Path], output: Output
+    folder: Path, files: Sequence[Path], settings: Sequence[str], output: Output
 ) -> AsyncIterator[tuple[str, asyncio.Task[None]]]:
     """Runs the world that lies in a folder, or a new one; yields its gateway and the task that ends when it stops."""
     name = _name_of(files[0])
@@ -206,7 +208,7 @@ async def _own_world(
     finally:
         supervisor.stop()
         await running
-        again = shlex.join(["agentworld", "dev", *map(str, files)])
+        again = shlex.join(["agentworld", "dev", *map(str, files), *(f"--set={one}" for one in settings)])
         says = f"the world {name} has stopped; go on where it was: {again}\nkeep it running: agentworld up --detach"
         _say(output, {"world": name, "stopped": True}, f"{says} {words_for(folder)}")
 
@@ -239,10 +241,11 @@ async def _workshop(gateway: str, name: str, output: Output) -> AsyncIterator[_W
 class _Source:
     """A file that is edited, and the version of its module that is in force."""
 
-    def __init__(self, file: Path):
+    def __init__(self, file: Path, parameters: Mapping[str, object] | None):
         if not file.is_file():
             raise NotFound("there is no such file", field="FILE", value=file)
         self.file = file
+        self.parameters = parameters
         self.saves = Saves(file, needed_files)
         self.in_force = ""
         self.start: str | None = None
@@ -309,7 +312,7 @@ class _Workshop:
     async def _take(self, source: _Source) -> None:
         began = time.monotonic()
         try:
-            module = await asyncio.to_thread(read_module, source.file)
+            module = await asyncio.to_thread(read_module, source.file, parameters=source.parameters)
             version, height = await self._enact(module)
         except AgentWorldError as error:
             if isinstance(error, TimedOut | GatewayUnreachable) or error.code == STALE_BASE:

@@ -26,7 +26,7 @@ from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, comma
 from agentworld_node.cli.auditing import GenesisHash, Region, SourceOption, new_sandbox, open_source, progress_bar
 from agentworld_node.cli.commands import print_line
 from agentworld_node.cli.local import default_base, words_for
-from agentworld_node.cli.module_files import read_module
+from agentworld_node.cli.module_files import Settings, parameters_of, read_module
 from agentworld_node.cli.output import print_pairs
 from agentworld_node.cli.worlds import small_world
 from agentworld_node.local.forking import fill, genesis_spec
@@ -53,6 +53,7 @@ async def fork(
             help="Begin with other rules: in Python, or a module with its manifest beside it. May be repeated.",
         ),
     ] = None,
+    settings: Settings = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
     bucket: Annotated[
@@ -77,7 +78,8 @@ async def fork(
     `agentworld verify`. `agentworld up` then starts it, and `agentworld compare` shows where both part.
     """
     check_id(name, field="--as")
-    modules = [read_module(file) for file in module or ()]
+    parameters = parameters_of(module or [], settings)
+    modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
     folder = data or default_base() / name
     with new_folder(folder) as temporary:
         async with _opened(source or gateway, bucket, filename or [], region, genesis_hash) as place:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 import re
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
+
+import typer
 
 from agentworld_client.governor import manifest_for
 from agentworld_core.dataclass import dataclass
@@ -18,6 +21,13 @@ from agentworld_node.input_files import read_file
 MANIFEST = "manifest.json"
 
 _IMPORTS = re.compile(rb"^\s*(?:from\s+(\w+)|import\s+([\w ,]+))", re.MULTILINE)
+
+Settings = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set", metavar="NAME=VALUE", help="A parameter of rules in Python, such as TAX=20. May be repeated."
+    ),
+]
 
 
 @dataclass(frozen=True)
@@ -39,13 +49,30 @@ def read_code(file: Path) -> bytes:
     return build(file).code if is_script(file) else read_file(file, field="FILE")
 
 
-def read_module(file: Path, manifest: Path | None = None) -> ModuleFile:
+def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict[Path, dict[str, object]]:
+    """Returns what ``--set`` means for each of the files that it means something for; raises InvalidField."""
+    if not settings:
+        return {}
+    from agentworld.parameters import Typed, share
+
+    values = {}
+    for setting in settings:
+        name, equals, value = setting.partition("=")
+        if not name or not equals:
+            raise InvalidField("must be NAME=VALUE", field="--set", value=setting)
+        values[name] = Typed(value)
+    return share({file: read_file(file, field="FILE") for file in files if is_script(file)}, values)
+
+
+def read_module(
+    file: Path, manifest: Path | None = None, *, parameters: Mapping[str, object] | None = None
+) -> ModuleFile:
     """Returns a module; raises InvalidField for what no world would take.
 
     The manifest of ``lake.wasm`` is ``lake.json``, or else ``manifest.json``, unless another one is named.
     """
     if is_script(file):
-        built = build(file)
+        built = build(file, parameters)
         given = built.manifest if manifest is None else read_object(manifest, "--manifest")
         return dataclasses.replace(built, manifest=manifest_for(built.code, given))
     code = read_file(file, field="FILE")
@@ -57,11 +84,12 @@ def read_module(file: Path, manifest: Path | None = None) -> ModuleFile:
     return ModuleFile(code, whole)
 
 
-def build(script: Path) -> ModuleFile:
+def build(script: Path, parameters: Mapping[str, object] | None = None) -> ModuleFile:
     """Returns the module that a script becomes; InvalidField names the line that is wrong."""
+    from agentworld.parameters import with_parameters
     from agentworld_sandbox.scripts import build_script
 
-    source = read_file(script, field="FILE")
+    source = with_parameters(script, read_file(script, field="FILE"), parameters or {})
     code, manifest = build_script(script.name, source, beside=script.parent)
     return ModuleFile(code, manifest, decode_text(source, field=script.name))
 

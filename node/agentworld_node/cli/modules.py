@@ -27,8 +27,8 @@ from agentworld_core.world.modules.sandbox import (
 )
 from agentworld_node.cli.app import Answer, command, command_group, typed
 from agentworld_node.cli.commands import print_line
+from agentworld_node.cli.module_files import Settings, parameters_of, read_code
 from agentworld_node.cli.module_files import build as build_module
-from agentworld_node.cli.module_files import read_code
 from agentworld_node.cli.module_world import ModuleWorld
 from agentworld_node.cli.output import parse, print_pairs, render
 from agentworld_node.input_files import read_file
@@ -55,9 +55,10 @@ class ModuleRunFailed(AgentWorldError):
 def build(
     script: Annotated[Path, typer.Argument(metavar="RULES.py", help="Rules in Python.")],
     into: Annotated[Path | None, typer.Option("--into", metavar="FOLDER", help="Default: that of the script.")] = None,
+    settings: Settings = None,
 ) -> Answer:
     """Make a module of rules in Python: RULES.wasm, and its manifest RULES.json beside it."""
-    built = build_module(script)
+    built = build_module(script, parameters_of([script], settings).get(script))
     manifest = built.manifest
     file = (into or script.parent) / f"{script.stem}.wasm"
     beside = file.with_suffix(".json")

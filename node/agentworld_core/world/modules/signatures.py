@@ -75,6 +75,13 @@ class Signatures:
             "additionalProperties": False,
         }
 
+    def schema(self, annotation: ast.expr) -> dict[str, Any]:
+        """Returns the schema of an annotation, an empty one for a type that no payload has."""
+        try:
+            return self._type(annotation)
+        except (ValueError, TypeError, SyntaxError, RecursionError):
+            return {}
+
     def _field(self, field: ast.arg, default: ast.expr | None) -> dict[str, Any]:
         assert field.annotation
         try:

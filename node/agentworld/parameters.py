@@ -1,0 +1,125 @@
+"""Parameters of rules: the lines ``NAME = value`` of a script, whose values somebody replaces from outside.
+
+The new value is written into the text before it is built or run. So a module holds it, and a replay needs nothing else.
+"""
+
+from __future__ import annotations
+
+import ast
+import math
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from agentworld_core.errors import InvalidField
+from agentworld_core.world.modules.signatures import Signatures, refused
+from agentworld_core.world.payloads import TYPES, fits, meaning
+
+_WORDS = {float: "a number", bytes: "bytes", tuple: "a list", **{kind: says for kind, says, *_ in TYPES.values()}}
+
+
+class Typed(str):
+    """A value as it was typed on a command line: text for a parameter that is text, else written as in Python."""
+
+    __slots__ = ()
+
+
+def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
+    """Returns the values that each script takes; raises InvalidField for a name that none of them has."""
+    known = {path: _parameters(_parsed(path, source)[1]) if values else {} for path, source in scripts.items()}
+    names = list(dict.fromkeys(name for found in known.values() for name in found))
+    for name in values:
+        if not scripts:
+            raise InvalidField("is no parameter: there are no rules in Python", field=name, remedy="name their file")
+        if name not in names:
+            remedy = f"set one of {', '.join(names)}" if names else f"write a line {name.upper()} = … there"
+            raise InvalidField(
+                f"is no parameter of {' or '.join(path.name for path in scripts)}", field=name, remedy=remedy
+            )
+    return {path: {name: values[name] for name in values if name in found} for path, found in known.items()}
+
+
+def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
+    """Returns the text of a script with other values, all lines where they were; raises InvalidField."""
+    if not share({path: source}, values)[path]:
+        return source
+    lines, tree = _parsed(path, source)
+    given = Counter(node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store)
+    for name, (old, annotation) in reversed(_parameters(tree).items()):  # so that the places of the others stay
+        if name not in values:
+            continue
+        if given[name] > 1:
+            raise refused(path.name, old.lineno, f"{name} gets a value more than once", "leave one, to set it")
+        try:
+            default = ast.literal_eval(old)
+        except (ValueError, TypeError):
+            raise refused(path.name, old.lineno, f"{name} is computed", "write its value out, to set it") from None
+        schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
+        new = repr(_checked(values[name], default, schema, f"{name} of {path.name}"))
+        if new != repr(default):  # else it is the same module
+            first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
+            lines[first : last + 1] = [
+                lines[first][: old.col_offset]
+                + ("(" + new + "\n" * (last - first) + ")" if last > first else new).encode()
+                + lines[last][old.end_col_offset :]
+            ]
+    return b"\n".join(lines)
+
+
+def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
+    """Returns the lines of a script as its syntax tree counts them, and the tree."""
+    text = source.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    try:
+        return text.split(b"\n"), ast.parse(text.decode())
+    except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
+        line, says = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
+        raise refused(path.name, line, says, "correct the line") from None
+
+
+def _parameters(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None]]:
+    """Returns value and annotation of each name in capitals that gets a value outside of functions, in their order."""
+    found: dict[str, tuple[ast.expr, ast.expr | None]] = {}
+    for line in tree.body:
+        match line:
+            case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
+                if name.isupper() and line.value is not None:
+                    found.setdefault(name, (line.value, getattr(line, "annotation", None)))
+    return found
+
+
+def _checked(value: Any, default: object, schema: Mapping[str, Any], field: str) -> object:
+    """Returns a value that fits the annotation of a parameter, or else is of the type of the one that it replaces."""
+    if isinstance(value, Typed):
+        value = str(value) if type(default) is str else _read(value)
+    value = _plain(value, field)
+    if (type(default), type(value)) in ((float, int), (list, tuple), (tuple, list)):
+        value = type(default)(value)  # type: ignore[call-arg]
+    if schema:
+        wanted = "" if fits(schema, value) else meaning(schema)
+    else:
+        wanted = "" if default is None or type(value) is type(default) else _WORDS.get(type(default), "left as it is")
+    if wanted:
+        raise InvalidField(f"must be {wanted}, not {repr(value)[:80]}", field=field)
+    return value
+
+
+def _read(text: str) -> object:
+    try:
+        return ast.literal_eval({"true": "True", "false": "False", "null": "None"}.get(text, text))
+    except (SyntaxError, ValueError, TypeError, RecursionError, MemoryError):
+        return str(text)
+
+
+def _plain(value: Any, field: str) -> Any:
+    """Returns a value that is written down the same in every run, which a set is not."""
+    if hasattr(value, "tolist"):  # numbers and arrays of NumPy
+        value = value.tolist()
+    if type(value) in (list, tuple):
+        return type(value)(_plain(item, field) for item in value)
+    if isinstance(value, dict):
+        return {_plain(key, field): _plain(item, field) for key, item in value.items()}
+    if value is None or type(value) in (bool, int, str, bytes) or (type(value) is float and math.isfinite(value)):
+        return value
+    remedy = "give numbers, texts, bytes, True, False or None, or lists and dicts of them"
+    raise InvalidField(f"cannot be {repr(value)[:80]}", field=field, remedy=remedy)

@@ -1,0 +1,88 @@
+"""The verified state of another world, for a world in this program to begin with."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from agentworld_client.archive import ArchiveSource
+from agentworld_client.errors import GatewayError, VerificationFailed, is_address
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.history import chain_at
+from agentworld_client.inspector import check_trusted
+from agentworld_client.source import WorldSource
+from agentworld_core.codec import decode
+from agentworld_core.errors import InvalidField, NotAvailable, NotFound
+from agentworld_core.ids import check_hash
+from agentworld_core.ledger.first_state import FirstState, state_of
+from agentworld_core.messages import GENESIS_LIMIT
+
+
+def read_state(place: str, *, height: int | None, genesis_hash: str | None, bucket: bool, region: str) -> FirstState:
+    """Returns the state after a height, or after the newest; the arguments are those of ``World.from_source``."""
+    if height is not None and (type(height) is not int or height < 0):
+        raise InvalidField("must be a whole number from 0 on", field="height", value=height)
+    if genesis_hash is not None:
+        check_hash(genesis_hash, field="genesis_hash")
+    options = {"height": height, "genesis-hash": genesis_hash}
+    if bucket or place.startswith("s3://"):
+        return _forked({"bucket": place, "region": region, **options})
+    if place and Path(place).is_dir():
+        return _forked({"source": place, **options})
+    is_archive = Path(place).is_file()
+    if not is_archive and not is_address(place):
+        remedy = "give a node's address, a data folder or an archive"
+        raise NotFound("there is no such folder or file", field="source", value=place, remedy=remedy)
+    reading = _read(Path(place) if is_archive else place, height, genesis_hash)
+    if not _has_event_loop():
+        return asyncio.run(reading)
+    with ThreadPoolExecutor(1) as thread:  # as in a notebook
+        return thread.submit(asyncio.run, reading).result()
+
+
+def _has_event_loop() -> bool:
+    try:
+        return asyncio.get_running_loop().is_running()
+    except RuntimeError:
+        return False
+
+
+async def _read(place: Path | str, height: int | None, genesis_hash: str | None) -> FirstState:
+    async with AsyncExitStack() as opened:
+        source: WorldSource
+        if isinstance(place, Path):
+            source = opened.enter_context(ArchiveSource(place))
+        else:
+            source = await opened.enter_async_context(GatewayClient(place))
+        genesis = await check_trusted(source, genesis_hash)
+        if height is None:
+            height = 0 if (tip := await source.tip()) is None else tip.height
+        return state_of(await chain_at(source, genesis, height))
+
+
+def _forked(options: dict[str, object]) -> FirstState:
+    """Returns what ``agentworld fork`` reads: the files of nodes and their buckets are the business of that program."""
+    with tempfile.TemporaryDirectory() as folder:
+        given = {**options, "as": "read-into-a-program", "data": Path(folder, "world"), "output": "json"}
+        words = [f"--{name}={value}" for name, value in given.items() if value is not None]
+        command = [sys.executable, "-P", "-m", "agentworld_node", "fork", *words]
+        ended = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+        if not ended.returncode:
+            sys.stderr.write(ended.stderr)  # its warnings
+            (file,) = Path(folder).glob("world/origin/*.state")
+            return decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
+    last = ended.stderr.strip().rpartition("\n")[2]
+    if not last.startswith('{"error"'):  # such as what has to be installed
+        raise NotAvailable(f"agentworld fork has ended with {ended.returncode}: {last}", field="source")
+    error = json.loads(last)["error"]
+    if error["code"] == VerificationFailed.code:
+        raise VerificationFailed(
+            error["message"], height=error["height"], cause_code=error["cause"], place=error.get("place")
+        )
+    raise GatewayError(error, status=0)
