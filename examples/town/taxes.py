@@ -27,8 +27,7 @@ async def main(count: int = 100, days: int = 40) -> None:
     world = World([RULES])
     print("now:", await season(world, count, days // 2))
     for tax in (0, 10, 50):
-        future = world.fork(f"tax-{tax}")
-        future.agent("mayor").act("town.decree", tax=tax)
+        future = world.fork(f"tax-{tax}", TAX=tax)
         print(f"tax of {tax} %:", await season(future, count, days))
 
 

@@ -4,13 +4,14 @@ from typing import Annotated
 
 from agentworld import agent, emit, every_beat, near, on, refuse, rows, start
 
+TAX: Annotated[int, range(101)] = 10  # in percent of the gold beyond a hundred
 GOODS = ["bread", "wood", "wool"]  # what the land gives, in strips that are each 10 wide
 Price = Annotated[int, range(1, 10_000), "in gold"]
 
 people = rows("people")
 offers = rows("offers")  # by goods, price and seller, so that the cheapest stands first
 
-start({"tax": 10, "chest": 0, "visited": ""})
+start({"chest": 0, "visited": ""})
 
 
 def person(name):
@@ -93,20 +94,12 @@ def tell(town, action, news: str = ""):
         people[name]["news"] = one["news"]
 
 
-@on("town.decree")
-def decree(town, action, tax: Annotated[int, range(101), "in percent"]):
-    """Lets the mayor say which part of their gold beyond a hundred people pay."""
-    if action.actor != "mayor":
-        refuse("only the mayor decrees")
-    town["tax"] = tax
-
-
 @every_beat()
 def collect(town):
     """Visits the next twenty people: the rich pay the tax, and the others get as much of what they lack."""
     visited = list(people.range(town["visited"] + "\0", limit=20))
     for _, one in visited:
-        tax = max((one["gold"] - 100) * town["tax"] // 100, -town["chest"])
+        tax = max((one["gold"] - 100) * TAX // 100, -town["chest"])
         one["gold"] -= tax
         town["chest"] += tax
     town["visited"] = visited[-1][0] if len(visited) == 20 else ""

@@ -6,6 +6,7 @@ and what comes of it.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -54,7 +55,8 @@ class Deed:
 class Futures:
     """Where two worlds were one, and since then the number of their actions that are alike, and the first that are not.
 
-    ``worlds`` are their ids, ``modules`` the rules that each began with instead of those from before.
+    ``worlds`` are their ids, ``modules`` the rules that each began with instead of those from before. With
+    ``other_keys`` the agents of the later world are shown to have other keys than in the earlier one.
     """
 
     origin: FirstState
@@ -62,6 +64,7 @@ class Futures:
     modules: tuple[tuple[str, ...], tuple[str, ...]]
     alike: int
     parted: tuple[Deed, Deed] | None
+    other_keys: bool = False
 
     def as_dict(self) -> dict[str, Any]:
         """The JSON form."""
@@ -70,6 +73,7 @@ class Futures:
             "origin": {name: getattr(self.origin, name) for name in names},
             "worlds": list(self.worlds),
             "modules": [list(names) for names in self.modules],
+            "other_keys": self.other_keys,
             "alike": self.alike,
             "parted": None if self.parted is None else [deed.as_dict() for deed in self.parted],
         }
@@ -87,13 +91,11 @@ async def compare_futures(
     hashes = genesis_hash(documents[0]), genesis_hash(documents[1])
     match firsts:
         case (FirstState() as origin, _) if origin.genesis_hash == hashes[1]:
-            await _check(origin, other, documents[1])
-            starts = 1, origin.height + 1
+            root, starts = await _checked(origin, other, documents[1]), (1, origin.height + 1)
         case (_, FirstState() as origin) if origin.genesis_hash == hashes[0]:
-            await _check(origin, one, documents[0])
-            starts = origin.height + 1, 1
+            root, starts = await _checked(origin, one, documents[0]), (origin.height + 1, 1)
         case (FirstState() as origin, FirstState() as second) if _place(origin) == _place(second):
-            starts = 1, 1
+            root, starts = origin.state_root, (1, 1)
         case _:
             return None
     alike, parted = 0, None
@@ -108,7 +110,8 @@ async def compare_futures(
         alike += 1
         progress(alike, alike)
     return Futures(
-        origin=origin,
+        origin=dataclasses.replace(origin, state_root=root),
+        other_keys=root != origin.state_root,
         worlds=(documents[0].world_id, documents[1].world_id),
         modules=(_new_modules(documents[0], starts[0]), _new_modules(documents[1], starts[1])),
         alike=alike,
@@ -133,15 +136,17 @@ def _new_modules(genesis: Genesis, start: int) -> tuple[str, ...]:
     return tuple([name_of(manifest) for manifest in manifests])
 
 
-async def _check(origin: FirstState, source: WorldSource, genesis: Genesis) -> None:
+async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) -> str:
+    """Returns the state root of the earlier world where the later one begins."""
     height = origin.height
     found = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
     if found == origin.state_root:
-        return
+        return found
     # In a program the agents have other keys. With their own ones it must be that very state.
     if with_keys(origin, keys_in(await state_at(source, genesis, height))).state_root != found:
         says = f"the state root there is {found}, and the other world says that it goes on from {origin.state_root}"
         raise VerificationFailed(says, height=height, cause_code=HashMismatch.code, place="block.state_root")
+    return found
 
 
 async def _deeds(source: WorldSource, start: int) -> AsyncIterator[Deed]:

@@ -102,8 +102,8 @@ def _summed_up(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
 
     def note(value: Any, path: tuple[str, ...], side: int) -> None:
         if type(value) is dict:
-            for name, inner in value.items():
-                note(inner, (*path, name), side)
+            for name in sorted(value, key=lambda name: type(value[name]) is dict):
+                note(value[name], (*path, name), side)
         elif type(value) is int and (path in fields or len(fields) < MOST_NUMBERS):
             pair = fields.setdefault(path, [None, None])
             count, total, least, largest = pair[side] or (0, 0, value, value)

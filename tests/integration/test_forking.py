@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from agentworld.world import World
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from tests.integration.test_genesis_modules import MODULES, place, said
@@ -44,6 +45,11 @@ async def test_agents_act_on_in_other_futures_of_a_world(tmp_path: Path) -> None
             assert await answer(client, ada, 5) == 5
             height = (await client.status())["head"]["height"]
             assert await answer(client, ada, 1) == 6
+
+            # A program plays her without her key: from the gateway, and from the folder while it is in use.
+            for source in (client.url, local.data):
+                now = await asyncio.to_thread(World.from_source, source, height=height)
+                assert now.agent(ada.actor_id).act("counter.add", by=2).results == {"counter": 7}
 
             # One that is killed leaves nothing that counts.
             words = ["fork", "--as", "first", "--height", str(height), "--gateway", client.url, "--data", str(first)]

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 from pathlib import Path
 from typing import Any
 
 import pyrage
+import pytest
 import yaml
 
+from agentworld.world import World
 from agentworld_client.clock import unix_ms
 from agentworld_client.keys import generate, save
 from agentworld_client.restored import Restored
@@ -22,12 +25,12 @@ from agentworld_node.local.processes import free_port
 from agentworld_node.local.state import WorldState
 from agentworld_operator.reconcile.bucket import read_copy
 from agentworld_operator.resources.objects import data_of
-from tests.integration.buckets import SECRET, object_store, serving
+from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, until, verify, world
 from tests.unit.operator.fake_kube import FakeKube
 
 
-async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path) -> None:
+async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     port, identity = free_port(), pyrage.x25519.Identity.generate()
     (tmp_path / "key.txt").write_text(f"# created: today\n{identity}\n", encoding="utf-16")  # as PowerShell does
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))
@@ -85,6 +88,7 @@ async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path) -> None:
             forked = await run_cli(*future, "--bucket", place, "-f", str(tmp_path / "s3.yaml"))
             assert forked.returncode == 0, forked.stderr
             assert json.loads(forked.stdout)["origin"]["height"] == 5
+            await check_program(place, local.data, monkeypatch)
 
             await local.up()
             assert (await local.same_head(local.validators()))["block_hash"] == head["block_hash"]
@@ -92,6 +96,16 @@ async def test_a_lost_world_goes_on_from_its_bucket(tmp_path: Path) -> None:
                 (receipt,) = await client.submit(moves(actors, 1), wait=True)
                 assert receipt["height"] > head["height"]
                 assert (await verify(client.url))["height"] >= receipt["height"]
+
+
+async def check_program(bucket: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A program goes on from the bucket as from the data folder."""
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", KEY)
+    monkeypatch.delenv("AWS_SESSION_TOKEN", raising=False)
+    future = await asyncio.to_thread(World.from_source, bucket, bucket=True, height=5)
+    assert future.state_root == (await asyncio.to_thread(World.from_source, folder, height=5)).state_root
+    assert future.agent("agent-0").act("agent.move", to=[1, 2]).height == 1
 
 
 async def for_a_cluster(*words: str) -> Restored:

@@ -3,7 +3,7 @@
 Nobody has to be asked for it or believed: its root is that of a block of the earlier world, and it says itself of which
 world and height it is. What belonged to that world alone is left out before block 1: who was a member, who governed,
 and what was asked for outside of it. Agents keep their keys and used nonces. An action of theirs is signed for one
-world id, so none is taken in both.
+world id, so none is taken in both. Only ``with_keys`` makes a state that the earlier world never had.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict
     """Returns what ``--set`` means for each of the files that it means something for; raises InvalidField."""
     if not settings:
         return {}
-    from agentworld.parameters import Typed, share
+    from agentworld.parameters import Typed, share, with_parameters
 
     values = {}
     for setting in settings:
@@ -61,7 +61,11 @@ def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict
         if not name or not equals:
             raise InvalidField("must be NAME=VALUE", field="--set", value=setting)
         values[name] = Typed(value)
-    return share({file: read_file(file, field="FILE") for file in files if is_script(file)}, values)
+    sources = {file: read_file(file, field="FILE") for file in files if is_script(file)}
+    found = share(sources, values)
+    for file, source in sources.items():
+        with_parameters(file, source, found[file])  # so that a wrong value is said before anything is begun
+    return found
 
 
 def read_module(

@@ -1,12 +1,23 @@
 from __future__ import annotations
 
+import multiprocessing
 import subprocess
 import sys
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
 
 import pytest
 
 from agentworld.experiments import batch_run
 from agentworld.world import World
+from agentworld_client.errors import ActionNotTaken
+
+TOWN = Path(__file__).parents[3] / "examples" / "town" / "town.py"
+EXECUTORS = {
+    "threads": partial(ThreadPoolExecutor, 4),
+    "processes": partial(ProcessPoolExecutor, 2, multiprocessing.get_context("spawn")),
+}
 
 
 def walk(seed, steps, name="ada"):
@@ -26,6 +37,28 @@ def test_all_combinations_are_run_with_each_seed_and_become_rows():
         (3, 1, "bob", 4),
     ]
     assert len({row["root"] for row in rows}) == 4
+
+
+def trade(seed, native, price):
+    world = World([TOWN], seed=seed, native=native, TAX=50)
+    ada = world.agent("ada")
+    for _ in range(10):
+        ada.act("town.work")
+        ada.act("town.sell", goods="bread", price=price)
+        yield {"root": world.state_root}
+
+
+@pytest.mark.parametrize("kind", EXECUTORS)
+def test_an_executor_gives_the_same_rows_and_the_same_errors_and_stays_open(kind):
+    choices = {"native": [True, False], "price": [5, 6]}
+    with EXECUTORS[kind]() as executor:
+        with pytest.raises(ActionNotTaken, match="price must be") as error:
+            batch_run(trade, {"native": False, "price": [5, 0, -1]}, executor=executor)
+        assert error.value.code == "denied"
+        assert error.value.__notes__ == ["in the run with {'seed': 0, 'native': False, 'price': 0}"]
+        assert batch_run(trade, choices, iterations=2, executor=executor) == batch_run(trade, choices, iterations=2)
+        with pytest.raises(ValueError, match="leave number_processes out"):
+            batch_run(trade, choices, number_processes=2, executor=executor)
 
 
 def test_a_run_may_have_many_rows():

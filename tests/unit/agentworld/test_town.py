@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
 
@@ -65,12 +66,11 @@ def test_the_page_adds_a_rule_and_its_test(town):
         bob.act("town.feast")
 
 
-def test_only_the_mayor_decrees(town):
-    world = World([town / "town.py"])
-    world.agent("mayor").act("town.decree", tax=50)
-    with pytest.raises(ActionNotTaken, match="only the mayor"):
-        world.agent("ada").act("town.decree", tax=0)
-    assert world.module_state("town")["tax"] == 50
+def test_the_tax_is_a_parameter(town):
+    rules = importlib.import_module("town")
+    for given, left in (({}, 190), ({"TAX": 50}, 150)):
+        answer = call(rules.collect, {"chest": 0, "visited": ""}, rows={"people": {"ada": {"gold": 200}}}, **given)
+        assert answer.rows["people"]["ada"]["gold"] == left
 
 
 def test_a_lake_has_the_same_state_events_and_answers_in_python_and_in_c():

@@ -1,0 +1,198 @@
+"""Values from outside take the place of those in a script, the same wherever it is built or run."""
+
+from __future__ import annotations
+
+import importlib
+import pickle
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from agentworld import Refused
+from agentworld.parameters import Typed, with_parameters
+from agentworld.testing import call
+from agentworld.world import World
+from agentworld_client.errors import ActionNotTaken
+from agentworld_core.errors import InvalidField
+from agentworld_node.cli.app import app
+
+RULES = """from typing import Annotated
+
+from agentworld import on
+
+FEE: Annotated[int, range(101)] = 10
+MOST = 5
+GOODS = [
+    "tea",  # from afar
+]
+NAME = "Ähre"; SHARE = 0.5
+OPEN = True
+GUEST = None
+TWICE = 2 * FEE
+
+
+@on("shop.buy")
+def buy(state, action, count: Annotated[int, range(1, MOST + 1)]):
+    return [count, TWICE, GOODS]
+
+
+@on("shop.fail")
+def fail(state, action):
+    return 1 // (FEE - 20)
+"""
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(RULES, encoding="utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield tmp_path / "shop.py"
+    sys.modules.pop("shop", None)
+
+
+def bought(world, count=1):
+    return world.agent("ada").act("shop.buy", count=count).results["shop"]
+
+
+def invoke(*words):
+    return CliRunner().invoke(app, [str(word) for word in words])
+
+
+@pytest.mark.parametrize("native", [False, True])
+def test_all_that_a_script_makes_of_a_parameter_follows_and_errors_name_its_lines(shop, native):
+    world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
+    assert bought(world, 7) == [7, 40, ["salt"]]
+    with pytest.raises(ActionNotTaken, match="from 1 to 7, not 8"):
+        bought(world, 8)
+    with pytest.raises(ActionNotTaken, match=f"line {len(RULES.splitlines())}, in fail"):
+        world.agent("ada").act("shop.fail")
+
+
+@pytest.mark.parametrize("native", [False, True])
+def test_a_fork_keeps_what_was_set_and_needs_no_file(shop, native):
+    world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
+    assert bought(world.fork("anew", [shop])) == [1, 20, ["tea"]]
+    shop.unlink()
+    future = pickle.loads(pickle.dumps(world)).fork("dear", FEE=30)
+    assert (bought(future, 7), bought(world, 7)) == ([7, 60, ["salt"]], [7, 40, ["salt"]])
+
+
+def test_a_replay_needs_nothing_but_the_ledger(shop):
+    world = World([shop], FEE=20, MOST=7, GOODS=("salt",))
+    bought(world, 7)
+    world.export(archive := shop.with_name("shop.tar"))
+    shop.unlink()
+    result = invoke("verify", "--replay", archive)
+    assert (result.exit_code, world.state_root in result.stdout) == (0, True)
+
+
+def test_a_name_is_set_in_each_script_that_has_it(shop):
+    other = shop.with_name("inn.py")
+    other.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")
+    world = World([shop, other], native=True, FEE=20, MOST=7)
+    assert (bought(world, 7)[1], world.agent("ada").act("inn.stay").results["inn"]) == (40, 20)
+
+
+def test_a_test_sets_them_for_one_call(shop):
+    rule = importlib.import_module("shop").buy
+    assert call(rule, {}, {"count": 7}, FEE=20, MOST=7).result == [7, 40, ["tea"]]
+    assert call(rule, {}, {"count": 5}).result == [5, 20, ["tea"]]
+    with pytest.raises(Refused, match="from 1 to 5"):
+        call(rule, {}, {"count": 7})
+    with pytest.raises(InvalidField, match=r"FEES: is no parameter of shop\.py"):
+        call(rule, {}, {"count": 1}, FEES=20)
+
+
+def test_a_test_with_parameters_is_compared_with_a_world(shop):
+    shop.write_text(RULES.replace("1 // (FEE - 20)", "sum(1 for _ in range(MOST))"), encoding="utf-8")
+    with pytest.raises(AssertionError, match="does something else in a world"):
+        call(importlib.import_module("shop").fail, {}, MOST=1_000_000)
+
+
+@pytest.mark.parametrize(
+    ("given", "says"),
+    [
+        ({"TAX": 1}, "TAX: is no parameter of shop.py; set one of FEE, MOST, GOODS, NAME"),
+        ({"sead": 1}, "sead: is no parameter of shop.py"),
+        ({"FEE": 101}, "FEE of shop.py: must be a whole number from 0 to 100, not 101"),
+        ({"MOST": "7"}, "must be a whole number, not '7'"),
+        ({"MOST": True}, "must be a whole number, not True"),
+        ({"MOST": 1.5}, "must be a whole number, not 1.5"),
+        ({"OPEN": 1}, "must be true or false, not 1"),
+        ({"SHARE": float("nan")}, "cannot be nan"),
+        ({"GOODS": [{"tea", "salt"}]}, "lists and dicts of them"),
+        ({"TWICE": 1}, 'File "shop.py", line 13: TWICE is computed'),
+    ],
+)
+def test_what_a_script_cannot_take_is_refused(shop, given, says):
+    with pytest.raises(InvalidField) as error:
+        World([shop], **given)
+    assert says in str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("source", "says"),
+    [
+        (b"FEE = 1\nFEE += 1\n", "line 1: FEE gets a value more than once"),
+        (b"FEE = 1\nif\n", "line 2: invalid syntax"),
+        (b"FEE = '\xff'\n", "UTF-8"),
+        (b"def f():\n    FEE = 1\n", "write a line FEE = "),
+    ],
+)
+def test_a_script_in_which_it_would_not_count_is_refused(source, says):
+    with pytest.raises(InvalidField, match=says):
+        with_parameters(Path("shop.py"), source, {"FEE": 2})
+
+
+def test_a_world_without_scripts_has_no_parameters():
+    with pytest.raises(InvalidField, match="there are no rules in Python"):
+        World(FEE=1)
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "value"),
+    [
+        ("MOST", np.int64(7), 7),
+        ("SHARE", 1, 1.0),
+        ("NAME", "'\n\"ü", "'\n\"ü"),
+        ("GUEST", {"a": [b"1"]}, {"a": [b"1"]}),
+        ("NAME", Typed("12"), "12"),
+        ("MOST", Typed("12"), 12),
+        ("OPEN", Typed("false"), False),
+        ("GOODS", Typed('["a", "b"]'), ["a", "b"]),
+        ("GUEST", Typed("ada"), "ada"),
+    ],
+)
+def test_values_arrive_as_they_are_meant(name, given, value):
+    source = b"\xef\xbb\xbf" + RULES.partition("@on")[0].replace("\n", "\r\n").encode()
+    names = {}
+    exec(with_parameters(Path("shop.py"), source, {name: given}), names)
+    assert repr(names[name]) == repr(value)
+
+
+def test_the_value_that_is_there_makes_no_other_module():
+    assert with_parameters(Path("shop.py"), b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
+
+
+def test_commands_build_the_same_module_as_a_program(shop):
+    settings = ["--set", "FEE=20", "--set", "MOST=7", "--set", 'GOODS=["salt"]']
+    assert invoke("module", "build", shop, *settings).exit_code == 0
+    assert World([shop.with_suffix(".wasm")]).state_root == World([shop], FEE=20, MOST=7, GOODS=["salt"]).state_root
+    World([shop]).export(archive := shop.with_name("shop.tar"))
+    words = ["fork", "--as", "dear", "--source", archive, "--data", shop.parent / "dear", *settings]
+    assert "there are no rules in Python" in invoke(*words).stderr
+    assert invoke(*words, "--module", shop).exit_code == 0
+    assert (shop.parent / "dear/origin/shop.wasm").read_bytes() == shop.with_suffix(".wasm").read_bytes()
+
+
+@pytest.mark.parametrize("command", [["module", "build"], ["dev"]])
+@pytest.mark.parametrize(
+    ("setting", "says"),
+    [("FEE", "must be NAME=VALUE"), ("TAX=1", "is no parameter"), ("FEE=much", "from 0 to 100, not 'much'")],
+)
+def test_commands_refuse_before_they_do_anything(shop, command, setting, says):
+    result = invoke(*command, shop, "--set", setting)
+    assert (result.exit_code, says in result.stderr) == (1, True), result.output

@@ -1,0 +1,134 @@
+"""A world in a program goes on from another one, whose agents it can play without their keys."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import pickle
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from agentworld import world as worlds
+from agentworld.world import World
+from agentworld_client.errors import VerificationFailed
+from agentworld_client.keys import generate
+from agentworld_client.submit import Agent
+from agentworld_core.errors import AgentWorldError, Unauthorized
+from agentworld_node.cli.app import app
+
+COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
+KEY = generate()
+
+
+def invoke(*words):
+    return CliRunner().invoke(app, [str(word) for word in words])
+
+
+def added(world, by, name="ada"):
+    return world.agent(name).act("counter.add", by=by).results["counter"]
+
+
+@pytest.fixture(scope="module")
+def archive(tmp_path_factory):
+    """Ada and bob have one key; the counter is 5 at height 3, and 7 at height 4."""
+    world = World(COUNTER, name="aurora", beat_ms=500)
+
+    async def live():
+        async with world.connect(agent="ada", key=KEY) as ada, world.connect(agent="bob", key=KEY) as bob:
+            await ada.register()
+            await bob.register()
+            await ada.act("counter.add", by=5)
+            await bob.act("counter.add", by=2)
+
+    asyncio.run(live())
+    world.export(path := tmp_path_factory.mktemp("aurora") / "aurora.tar")
+    return path
+
+
+def test_agents_are_played_from_any_height_in_many_futures(archive):
+    assert added(World.from_source(archive, height=3), 1) == 6
+    now = pickle.loads(pickle.dumps(World.from_source(archive)))
+    assert [added(now.fork(f"by-{by}"), by, "bob") for by in (1, 2)] == [8, 9]
+    assert (added(now, 3), added(now.fork("later"), 1), added(now, 1, "newcomer")) == (10, 11, 11)
+    assert now.value("beat")["every_ms"] == 500
+
+
+def test_the_same_reading_and_name_give_the_same_world(archive):
+    roots = [World.from_source(archive, seed=seed).fork("run").state_root for seed in (1, 1, 2)]
+    assert roots[0] == roots[1] != roots[2]
+
+
+async def test_programs_run_unchanged_with_their_keys_also_where_an_event_loop_runs(archive):
+    world = World.from_source(archive)
+    async with world.connect(agent="ada", key=KEY) as ada:
+        await ada.register()
+        bob = Agent(ada.agent.signer, world_id=world.name, actor_id="bob")
+        assert (await ada.submit(bob.act("counter.add", {"by": 1}))).results == {"counter": 8}
+    async with world.connect(agent="ada", key=generate()) as stranger:
+        with pytest.raises(Unauthorized, match="another key"):
+            await stranger.register()
+
+
+def test_new_rules_stay_in_its_forks(archive, tmp_path):
+    rules = tmp_path / "inn.py"
+    rules.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")
+    now = World.from_source(archive, [rules], FEE=2)
+    futures = now, now.fork("same"), now.fork("dear", FEE=20)
+    assert [one.agent("ada").act("inn.stay").results["inn"] for one in futures] == [2, 2, 20]
+
+
+def test_a_future_replays_and_is_compared_with_its_source(archive, tmp_path):
+    future = World.from_source(archive, height=3).fork("other")
+    added(future, 10, "bob")
+    future.export(tmp_path / "other.tar")
+    assert invoke("verify", "--replay", tmp_path / "other.tar").exit_code == 0
+    words = "compare", tmp_path / "other.tar", "--source", archive
+    found = json.loads(invoke(*words, "-o", "json").stdout)
+    root = json.loads(invoke("verify", archive, "--to", 3, "-o", "json").stdout)["state_root"]
+    assert (found["origin"]["state_root"], found["other_keys"]) == (root, True)
+    assert [deed["results"]["counter"] for deed in found["parted"]] == [7, 15]
+    assert "the keys of agents" in invoke(*words).stdout
+
+
+def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path, monkeypatch):
+    real = worlds.read_state(str(archive), height=4, genesis_hash=None, bucket=False, region="")
+    other = World(COUNTER, name="aurora")
+    for _ in range(4):
+        other.step()
+    tree = worlds.taken_over(real).update({b"modstate/counter": None})
+    forged = worlds.state_of(dataclasses.replace(other._chain.state, tree=tree, state_root=tree.root))
+    monkeypatch.setattr(
+        worlds, "read_state", lambda *_, **__: dataclasses.replace(forged, genesis_hash=real.genesis_hash)
+    )
+    World.from_source(archive).export(tmp_path / "forged.tar")
+    result = invoke("compare", tmp_path / "forged.tar", "--source", archive)
+    assert (result.exit_code, "the state root there is" in result.stderr) == (4, True)
+
+
+def test_a_data_folder_gives_the_same_world_as_an_archive(archive, tmp_path):
+    assert invoke("import", archive, "--data", tmp_path / "data").exit_code == 0
+    assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root
+    with pytest.raises(VerificationFailed, match="must be 0000"):
+        World.from_source(tmp_path / "data", genesis_hash="0" * 64)
+    with pytest.raises(AgentWorldError, match="is neither of a world nor of a node"):
+        World.from_source(tmp_path / "data" / "log")
+
+
+@pytest.mark.parametrize(
+    ("given", "says"),
+    [
+        ({"height": 5}, "the newest height is 4"),
+        ({"height": -1}, "whole number from 0 on"),
+        ({"genesis_hash": "0" * 64}, "must be 0000"),
+        ({"genesis_hash": "abc"}, "genesis_hash"),
+        ({"name": "aurora"}, "is that of the other world"),
+        ({"TAX": 1}, "there are no rules in Python; name their file"),
+        ({"source": "nowhere/aurora.tar"}, "no such folder or file"),
+    ],
+)
+def test_what_cannot_be_read_is_said(archive, given, says):
+    with pytest.raises(AgentWorldError, match=says):
+        World.from_source(**{"source": archive, **given})

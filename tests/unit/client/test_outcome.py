@@ -1,0 +1,107 @@
+"""What has become of two worlds is said in numbers and rows, and in few of them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from typer.testing import CliRunner, Result
+
+from agentworld.world import World
+from agentworld_client.outcome import differing_parts
+from agentworld_core.codec import encode_value
+from agentworld_core.world.tree import Tree
+from agentworld_node.cli.app import NOT_VERIFIED, app
+
+
+def parts(one: dict[str, Any], other: dict[str, Any], most: int = 5) -> dict[str, Any]:
+    trees = [Tree.of({key.encode(): encode_value(value) for key, value in it.items()}) for it in (one, other)]
+    return differing_parts(*trees, most=most)
+
+
+def compared(folder: Path, one: World, other: World, *words: str) -> Result:
+    for name, world in (("one", one), ("other", other)):
+        if not (folder / name).exists():
+            world.export(folder / name)
+    return CliRunner().invoke(app, ["compare", str(folder / "other"), "--source", str(folder / "one"), *words])
+
+
+def test_a_table_has_its_numbers_and_its_differences() -> None:
+    same = {"row/town/people/ada": {"gold": 1, "age": 3}, "row/town/people-2/x": 1}
+    one = {**same, "row/town/people/bob": {"gold": 5, "age": 4, "news": None, "sick": 1}, "nonce/bob/key": 1}
+    other = {**same, "row/town/people/bob": {"gold": 9, "age": 4, "sick": True}, "row/town/people/e/ve": "new"}
+    (part,) = parts(one, other)["parts"]
+    assert (part["part"], part["counts"], part["differing"], part["more"]) == ("row/town/people", [2, 3], 2, False)
+    gold = [{"count": 2, "sum": 6, "least": 1, "most": 5}, {"count": 2, "sum": 10, "least": 1, "most": 9}]
+    sick = [{"count": 1, "sum": 1, "least": 1, "most": 1}, None]
+    assert part["numbers"] == [{"path": ["gold"], "values": gold}, {"path": ["sick"], "values": sick}]
+    assert part["differences"] == [
+        {"key": "bob", "path": ["gold"], "one": 5, "other": 9},
+        {"key": "bob", "path": ["news"], "one": None},
+        {"key": "bob", "path": ["sick"], "one": 1, "other": True},
+        {"key": "e/ve", "path": [], "other": "new"},
+    ]
+
+
+def test_resources_are_summed_up_by_kind_and_a_state_may_be_any_bytes() -> None:
+    one = {"resource/ada/power": {"amount": 1}, "resource/ada/data": {"amount": 7}, "modstate/m": {"state": b"\xff"}}
+    state, resources = parts(one, {**one, "resource/bob/power": {"amount": 2}, "modstate/m": {"state": b"\xfe"}})[
+        "parts"
+    ]
+    assert state["differences"] == [{"key": "", "path": [], "one": "ff", "other": "fe"}]
+    assert [(it["path"], it["values"][1]["sum"]) for it in resources["numbers"]] == [(["power"], 3)]
+
+
+def test_the_answer_does_not_grow_with_rows_fields_or_tables() -> None:
+    def state(gold: int) -> dict[str, Any]:
+        rows = {
+            f"row/a/people/{at}": {"owes": {f"{at}-{to}": gold for to in range(30)}, "wealth": gold}
+            for at in range(500)
+        }
+        return rows | {f"row/b/{at}/x": gold for at in range(60)}
+
+    found = parts(state(1), state(2), most=3)
+    people = found["parts"][0]
+    assert (len(found["parts"]), found["more_keys"]) == (50, 11)
+    assert (people["differing"], len(people["differences"]), people["more"]) == (500, 3, True)
+    assert (len(people["numbers"]), people["numbers"][-1]["path"]) == (20, ["wealth"])
+
+
+def test_the_command_shows_it_for_two_futures(tmp_path: Path) -> None:
+    world = World()
+    world.agents(["ada", "bob"])
+    futures = world.fork("left"), world.fork("right")
+    for x, future in enumerate(futures):
+        future.agent("ada").act("agent.move", to=[x, 9])
+        future.agent("bob").act("object.create", object_id="sign", data={"says": "[bold]\x1b", "size": x})
+    shown = compared(tmp_path, *futures)
+    lines = [" ".join(line.split()) for line in shown.stdout.partition("\n\n")[2].splitlines()]
+    assert shown.exit_code == NOT_VERIFIED
+    assert lines == [
+        "What became of them left right",
+        "height 2 2",
+        "agents: 1 not the same 2 2",
+        "ada position [0, 9] [1, 9]",
+        "objects: 1 not the same 1 1",
+        "data.size 0 in all, 0 to 0 1 in all, 1 to 1",
+        "sign data.size 0 1",
+    ]
+    assert json.loads(compared(tmp_path, *futures, "--rows", "0", "-o", "json").stdout)["outcome"] is None
+
+
+def test_futures_that_have_come_to_the_same_are_said_to(tmp_path: Path) -> None:
+    world = World()
+    world.agent("ada")
+    shown = compared(tmp_path, world, world.fork("idle"))
+    assert (shown.exit_code, "what modules keep are the same" in shown.stdout) == (0, True)
+
+
+def test_two_runs_of_one_seed_are_compared_at_their_ends_or_at_a_height(tmp_path: Path) -> None:
+    runs = World(seed=1), World(seed=1)
+    for steps, run in enumerate(runs, 1):
+        for x in range(steps):
+            run.agent("ada").act("agent.move", to=[x, steps])
+    found = [json.loads(compared(tmp_path, *runs, "-o", "json", *to).stdout) for to in ((), ("--to", "2"))]
+    assert [it["outcome"]["heights"] for it in found] == [[2, 3], [2, 2]]
+    assert [it["outcome"]["parts"][0]["differences"][0]["other"] for it in found] == [[1, 2], [0, 2]]
