@@ -41,20 +41,36 @@ class Session:
         await until(look, f"it says {text!r}")
 
 
-def start(file: Path, out: Path) -> subprocess.Popen[bytes]:
-    words = [*CLI, "dev", str(file)]
+def start(file: Path, out: Path, *more: str) -> subprocess.Popen[bytes]:
+    words = [*CLI, "dev", str(file), *more]
     with out.open("wb") as output:
         return subprocess.Popen(words, stdout=output, stderr=output, stdin=subprocess.DEVNULL, start_new_session=True)
 
 
 @asynccontextmanager
-async def session(file: Path, out: Path) -> AsyncIterator[Session]:
-    process = start(file, out)
+async def session(file: Path, out: Path, *more: str) -> AsyncIterator[Session]:
+    process = start(file, out, *more)
     try:
         yield Session(process, out)
     finally:
         process.send_signal(signal.SIGINT)
         await asyncio.to_thread(process.wait, 60)
+
+
+async def test_a_parameter_counts_for_each_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
+        monkeypatch.delenv(name, raising=False)
+    inn = tmp_path / "inn.py"
+    rules = "from agentworld import emit, every_beat\nFEE = 1\n@every_beat()\ndef ask(inn):\n    emit('inn.asks', fee=FEE)\n"
+    inn.write_text(rules, encoding="utf-8")
+    async with session(inn, tmp_path / "out", "--set", "FEE=20") as dev:
+        await dev.says('inn.asks {"fee": 20}')
+        inn.write_text(rules.replace("fee=FEE", "fee=FEE + 1"), encoding="utf-8")
+        await dev.says('inn.asks {"fee": 21}')
+        inn.write_text(rules.replace("FEE", "PRICE"), encoding="utf-8")
+        await dev.says("FEE: is no parameter of inn.py")
+    assert "--set=FEE=20" in dev.text(), "the command that goes on has it"
 
 
 async def test_rules_follow_each_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

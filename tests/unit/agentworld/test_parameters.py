@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
+import agentworld
 from agentworld import Refused
 from agentworld.parameters import Typed, with_parameters
 from agentworld.testing import call
@@ -49,6 +50,7 @@ def fail(state, action):
 def shop(tmp_path, monkeypatch):
     (tmp_path / "shop.py").write_text(RULES, encoding="utf-8")
     monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(agentworld, "script", agentworld.Script())
     yield tmp_path / "shop.py"
     sys.modules.pop("shop", None)
 

@@ -6,10 +6,12 @@ import importlib
 import re
 import shutil
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+import agentworld
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
@@ -26,9 +28,10 @@ def town(tmp_path, monkeypatch):
     with (folder / "town.py").open("a", encoding="utf-8") as rules:
         rules.write(f"\n\n{FEAST}")
     monkeypatch.syspath_prepend(folder)
+    monkeypatch.setattr(agentworld, "script", agentworld.Script())
     yield folder
-    for name in ("town", "people", "taxes"):
-        monkeypatch.delitem(sys.modules, name, raising=False)
+    for name in ("town", "people", "taxes", "study"):
+        sys.modules.pop(name, None)
 
 
 async def test_people_live_there_and_no_gold_is_lost(town):
@@ -71,6 +74,25 @@ def test_the_tax_is_a_parameter(town):
     for given, left in (({}, 190), ({"TAX": 50}, 150)):
         answer = call(rules.collect, {"chest": 0, "visited": ""}, rows={"people": {"ada": {"gold": 200}}}, **given)
         assert answer.rows["people"]["ada"]["gold"] == left
+
+
+async def test_the_studies_of_their_page_run(town, monkeypatch, capsys):
+    """On an archive in place of the town that runs, and with threads in place of Dask."""
+    page = (ROOT / "docs" / "studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
+    futures, study, runs, _ = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    monkeypatch.chdir(town)
+    (town / "study.py").write_text(study, encoding="utf-8")
+    world = World([town / "town.py"])
+    await importlib.import_module("taxes").season(world, 20, 10)
+    world.export("town.tar")
+    exec(futures, {})
+    untaxed, taxed = (int(line.split()[1]) for line in capsys.readouterr().out.splitlines())
+    assert untaxed > taxed
+    names = {}
+    exec(runs.replace("iterations=10", "iterations=1"), names)
+    assert [row["houses"] > 0 for row in names["rows"] if row["model"] == "trader"] == [True, True]
+    with ThreadPoolExecutor(4) as threads:
+        assert names["batch_run"](names["run"], names["choices"], executor=threads) == names["rows"]
 
 
 def test_a_lake_has_the_same_state_events_and_answers_in_python_and_in_c():
