@@ -62,7 +62,7 @@ async def test_a_parameter_counts_for_each_save(tmp_path: Path, monkeypatch: pyt
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
         monkeypatch.delenv(name, raising=False)
     inn = tmp_path / "inn.py"
-    rules = "from agentworld import emit, every_beat\nFEE = 1\n@every_beat()\ndef ask(inn):\n    emit('inn.asks', fee=FEE)\n"
+    rules = "from agentworld import *\nFEE = 1\n@every_beat()\ndef ask(inn):\n    emit('inn.asks', fee=FEE)\n"
     inn.write_text(rules, encoding="utf-8")
     async with session(inn, tmp_path / "out", "--set", "FEE=20") as dev:
         await dev.says('inn.asks {"fee": 20}')

@@ -6,11 +6,14 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
+from agentworld_client import outcome
 from agentworld_client.outcome import differing_parts
 from agentworld_core.codec import encode_value
+from agentworld_core.errors import NotFound
 from agentworld_core.world.tree import Tree
 from agentworld_node.cli.app import NOT_VERIFIED, app
 
@@ -95,6 +98,21 @@ def test_futures_that_have_come_to_the_same_are_said_to(tmp_path: Path) -> None:
     world.agent("ada")
     shown = compared(tmp_path, world, world.fork("idle"))
     assert (shown.exit_code, "what modules keep are the same" in shown.stdout) == (0, True)
+
+
+def test_a_state_that_cannot_be_read_does_not_hide_where_they_part(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def gone(*_: object, **__: object) -> None:
+        raise NotFound("the folder has the blocks from height 9 on")
+
+    monkeypatch.setattr(outcome, "chain_at", gone)
+    runs = World(), World()
+    for name, run in zip(("ada", "bob"), runs, strict=True):
+        run.agent(name)
+    shown = compared(tmp_path, *runs)
+    assert (shown.exit_code, "They part at height 1" in shown.stdout) == (NOT_VERIFIED, True)
+    assert "What became of them is not known: the folder has the blocks from height 9 on" in shown.stdout
 
 
 def test_two_runs_of_one_seed_are_compared_at_their_ends_or_at_a_height(tmp_path: Path) -> None:
