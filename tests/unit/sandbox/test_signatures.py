@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-import importlib
+import importlib.util
 import json
 from contextlib import nullcontext
 from pathlib import Path
@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from jsonschema import Draft202012Validator
 
-from agentworld import Refused
+from agentworld import Refused, Script
 from agentworld.testing import call
 from agentworld.values import kept
 from agentworld.world import World
@@ -241,3 +241,17 @@ def test_a_mistake_in_a_signature_is_refused_with_line_and_remedy(field, says):
 def test_fields_that_would_refuse_what_others_take_are_refused(rules, says):
     with pytest.raises(InvalidField, match=says):
         build_script("lake.py", f"from agentworld import on\n{rules}".encode())
+
+
+def test_two_scripts_with_fields_for_one_kind_are_tested_in_one_process(tmp_path, monkeypatch):
+    monkeypatch.setattr("agentworld.script", Script())
+    rules = []
+    for most in (3, 9):
+        path = tmp_path / f"lake{most}.py"
+        path.write_text(RULE.format(f"nets: Annotated[int, range({most + 1})]"))
+        spec = importlib.util.spec_from_file_location(path.stem, path)
+        spec.loader.exec_module(module := importlib.util.module_from_spec(spec))
+        rules.append(module.f)
+    call(rules[1], {}, {"nets": 5})
+    with pytest.raises(Refused, match="from 0 to 3, not 5"):
+        call(rules[0], {}, {"nets": 5})
