@@ -51,7 +51,7 @@ async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
         tools = {tool.name: tool for tool in (await call.client.list_tools()).tools}
         assert [*tools] == [
             *("look", "wait", "read", "speak", "agent_move", "object_create", "object_update"),
-            *(f"town_{name}" for name in ("build", "buy", "decree", "sell", "tell", "work")),
+            *(f"town_{name}" for name in ("build", "buy", "sell", "tell", "work")),
         ]
         assert tools["town_sell"].input_schema["properties"]["price"]["maximum"] == 9999
         assert tools["town_sell"].description.startswith("Offers a piece")
@@ -62,7 +62,7 @@ async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
         await call("town_sell", goods="bread", price=12)
         assert await call("read", table="town.offers", begins="bread/") == '"bread/0012/ada": 1'
         assert await call("read", table="town.offers", begins="wool/") == "There is none."
-        assert await call("read", table="town", begins="t") == 'town: {"tax": 10}'
+        assert await call("read", table="town", begins="c") == 'town: {"chest": 0}'
         waiting = asyncio.create_task(call("wait", seconds=45))
         world.agent("bob").act("town.buy", goods="bread", most=20)
         seen = await waiting
