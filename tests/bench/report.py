@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.bench.harness import MAX_DRIFT, LeftOut, Result
 
 PAGE_BEGIN, PAGE_END = "<!-- results: written by make bench -->", "<!-- end of results -->"
-PEER_PACKAGES = ("cbor2", "msgspec", "lmdb", "blake3", "cryptography", "PyNaCl", "wasmtime", "agent-world-native")
+PEER_PACKAGES = ("cbor2", "msgspec", "blake3", "cryptography", "PyNaCl", "wasmtime", "agent-world-native")
 
 
 def machine_line() -> str:
