@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -88,9 +88,9 @@ class MemoryGateway(GatewayClient):
                 yield block
             height += 1
 
-    async def _blocks_with(self, kinds: Collection[str], start: int, last: int) -> AsyncIterator[dict[str, Any]]:  # noqa: ARG002
-        for block in self._chain.blocks[start - 1 : last]:
-            yield events_document(*block)
+    async def _blocks_with(self, wanted: EventFilter, start: int, last: int) -> AsyncIterator[dict[str, Any]]:
+        async for block in self.events(start, to=last, wanted=wanted):
+            yield block
 
     async def _post(
         self,

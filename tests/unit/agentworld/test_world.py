@@ -238,3 +238,10 @@ async def test_an_agent_that_is_copied_acts_in_a_world_of_its_own():
         for someone in (copy.deepcopy(bob), pickle.loads(pickle.dumps(bob))):
             assert (await someone.act("agent.move", to=[1, 1])).height == 3
     assert world.height == 2
+
+
+async def test_several_agents_connect_at_once_as_to_a_world_that_runs() -> None:
+    async with World().connect(agents=["ada", "bob"]) as (ada, bob):
+        await asyncio.gather(ada.register(), bob.register())
+        await ada.act("message.send", to="bob", body="hello")
+        assert [entry["value"]["body"] for entry in await bob.client.state_entries("mail/bob/")] == ["hello"]
