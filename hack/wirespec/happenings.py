@@ -32,7 +32,7 @@ EVENTS = {
     "agent.moved": "",
     "object.created": "",
     "object.updated": "",
-    "message.sent": "It waits in the mailbox of `to`, under `sequence`.",
+    "message.sent": "It waits in the mailbox of `to`, under `sequence`. Of more than 256 the oldest is gone.",
     "mailbox.cleared": "The messages `first` to `last` are gone.",
     "action.rejected": "The world has refused it, with one of the codes [above](#refusals).",
     "action.taken": "Only modules know this kind.",

@@ -40,8 +40,7 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.mempool import GAP_MS, BatchLimits, Mempool, MempoolLimits
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
-from agentworld_core.world.kernel import MAILBOX_LIMIT
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAILBOX_LIMIT, RULES
 from tests.unit.core.ledger.chains import check_bundle
 from tests.unit.core.world.agents import check_admission
 

@@ -51,7 +51,7 @@ REFUSALS = {
     "invalid_field": "the payload is not one for this kind of action",
     "invalid_signature": "the receipt of an effect was not signed by its key",
     "invalid_state": "a step of a proposal out of its turn",
-    "mailbox_full": "too many messages wait for the recipient",
+    "mailbox_full": "too many messages wait for the recipient, in a world with rules before 3",
     "nonce_used": "the nonce is used, or older than the window of the agent's key",
     "not_found": "the agent, object, message, proposal or effect does not exist",
     "rule_failed": "a module that had to allow or deny the action failed",

@@ -67,10 +67,17 @@ from agentworld_core.world.modules.governance import (
 )
 from agentworld_core.world.modules.output import Trigger, check_balance, merge_decisions
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_core.world.state import AgentRecord, NonceWindow, ObjectRecord, StateDraft, read_meta
+from agentworld_core.world.state import (
+    MAIL_MAKES_ROOM,
+    MAILBOX_LIMIT,
+    AgentRecord,
+    NonceWindow,
+    ObjectRecord,
+    StateDraft,
+    read_meta,
+)
 from agentworld_core.world.tree import Tree
 
-MAILBOX_LIMIT = 256
 _REPORTS = (MODULE_CALL_FAILED, RULE_DECIDED)
 
 
@@ -371,7 +378,7 @@ def _update(draft: StateDraft, action: ActionEnvelope, payload: Payload) -> tupl
 def _send(draft: StateDraft, action: ActionEnvelope, payload: Payload) -> tuple[str, Payload]:
     recipient = take(payload, "to", str)
     agent = _agent(draft, recipient)
-    if agent.mail_next - agent.mail_first >= MAILBOX_LIMIT:
+    if agent.mail_next - agent.mail_first >= MAILBOX_LIMIT and draft.rules < MAIL_MAKES_ROOM:
         raise ActionRefused("mailbox_full", f"{MAILBOX_LIMIT} messages wait for {recipient}")
     return MESSAGE_SENT, {
         "to": recipient,

@@ -10,10 +10,12 @@ from agentworld_core.errors import AgentWorldError, MalformedEncoding, StateMism
 from agentworld_core.hashing import EMPTY_HASH
 from agentworld_core.messages import DirectoryChange
 from agentworld_core.world.events import EVENT_KINDS, apply_event
-from agentworld_core.world.kernel import MAILBOX_LIMIT, StepInput, replay_events, step
+from agentworld_core.world.kernel import StepInput, replay_events, step
 from agentworld_core.world.state import (
+    MAILBOX_LIMIT,
     NONCE_WINDOW,
     NONCES_GROW,
+    RULES,
     AgentRecord,
     DirectoryRecord,
     MailRecord,
@@ -111,6 +113,17 @@ def test_a_mailbox_is_bounded_and_works_again_once_cleared():
         action("ada", "message.send", {"to": "bob", "body": "in again"}, 1000),
     ]
     assert codes(world.do(*after)) == ["", ""]
+
+
+def test_by_the_newest_rules_who_never_clears_his_mailbox_has_the_newest_messages():
+    world = World(rules=RULES)
+    world.do(register("ada"), register("bob"))
+    sends = [action("ada", "message.send", {"to": "bob", "body": n}, n) for n in range(1, MAILBOX_LIMIT + 45)]
+    assert set(codes(world.do(*sends[:-2])) + codes(world.do(*sends[-2:]))) == {""}
+    assert [MailRecord.decode(data).body for _, data in world.tree.items(b"mail/bob/")] == [*range(45, 301)]
+    assert codes(world.do(action("bob", "mailbox.clear", {"up_to": 300}, 1))) == [""]
+    assert not [*world.tree.items(b"mail/")]
+    assert replay_events(world.first, world.events) == world.tree
 
 
 @pytest.mark.parametrize("repeat", ["same action", "same nonce"])
