@@ -15,6 +15,15 @@ export function inWords({ field, message, remedy }: {
  */
 export function get(address: string, signal?: AbortSignal): Promise<any>;
 /**
+ * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
+ * @param {{ gateway?: string, signal?: AbortSignal }} [where]
+ * @returns {Promise<any>}
+ */
+export function description({ gateway, signal }?: {
+    gateway?: string;
+    signal?: AbortSignal;
+}): Promise<any>;
+/**
  * Yields the rows of a module's table as [key, row], in the order of keys: those whose keys begin so, behind `after`.
  *
  * All are those after one block: the newest, or that of `height`.
@@ -86,8 +95,11 @@ export class OutcomeUnknown extends Error {
  * What became of an action; `results` is what its module answers.
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
-/** An agent of a world. */
-export class Agent {
+/**
+ * An agent of a world. With the `Actions` of `agentworld types typescript`, kinds and payloads have types.
+ * @template [Actions=Record<string, Record<string, any>>]
+ */
+export class Agent<Actions = Record<string, Record<string, any>>> {
     /**
      * `key` is a private key of WebCrypto, `publicKey` its 32 bytes: makeKey and readKey return both.
      * @param {Key & { world: string, id: string, gateway?: string }} who
@@ -107,11 +119,12 @@ export class Agent {
     nonce: number;
     /**
      * Returns a signed action, which can be submitted at any time within ten minutes.
-     * @param {string} kind
-     * @param {Record<string, any>} payload
+     * @template {keyof Actions & string} Kind
+     * @param {Kind} kind
+     * @param {Actions[Kind]} payload
      * @returns {Promise<SignedAction>}
      */
-    sign(kind: string, payload: Record<string, any>): Promise<SignedAction>;
+    sign<Kind extends keyof Actions & string>(kind: Kind, payload: Actions[Kind]): Promise<SignedAction>;
     /**
      * Submits a signed action, and returns its receipt when it is in a block. However often this is done, it counts once.
      * Throws ActionNotTaken or OutcomeUnknown.
@@ -121,11 +134,13 @@ export class Agent {
     submit(action: SignedAction): Promise<Receipt>;
     /**
      * Signs and submits an action. What an agent does counts in this order, also when nobody waits for the answers.
-     * @param {string} kind
-     * @param {Record<string, any>} payload
+     * What does not fit the schema of a module is refused before it is signed.
+     * @template {keyof Actions & string} Kind
+     * @param {Kind} kind
+     * @param {Actions[Kind]} payload
      * @returns {Promise<Receipt>}
      */
-    act(kind: string, payload: Record<string, any>): Promise<Receipt>;
+    act<Kind extends keyof Actions & string>(kind: Kind, payload: Actions[Kind]): Promise<Receipt>;
 }
 /** Proves what a gateway says. Only the hash of the genesis is trusted. */
 export class Prover {

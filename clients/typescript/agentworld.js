@@ -475,6 +475,64 @@ function nextOnPath(bytes, key) {
   return [hex(children.subarray(32 * before, 32 * before + 32)), null];
 }
 
+// What is wrong with a payload, by the JSON Schema that a module has for it: the same as payloads.py of the node says.
+
+
+const isObject = (one) => Object.getPrototypeOf(one ?? 0) === Object.prototype;
+const TYPES = {
+  // the size of a value of this type, its words, and the names of its limits
+  integer: [(one) => ["number", "bigint"].includes(typeof one) && one, "a whole number", "minimum", "maximum", "from"],
+  string: [(one) => typeof one === "string" && [...one].length, "text", "minLength", "maxLength", "of", " characters"],
+  array: [(one) => Array.isArray(one) && one.length, "a list", "minItems", "maxItems", "of", " items"],
+  boolean: [(one) => typeof one === "boolean", "true or false"],
+  object: [isObject, "an object"],
+};
+
+/** Returns why modules would refuse a payload, in a sentence; nothing when their description takes it. */
+function refusalOf(description, kind, payload) {
+  for (const [id, { actions }] of Object.entries(description?.modules ?? {})) {
+    const { properties = {}, required = [], additionalProperties } = Object.hasOwn(actions, kind) ? actions[kind] : {};
+    const names = Object.keys(properties);
+    const has = (name) => Object.hasOwn(payload, name);
+    const takes = `it takes ${names.join(", ") || "nothing"}`;
+    const other = additionalProperties === false ? Object.keys(payload).find((one) => !names.includes(one)) : undefined;
+    const missing = required.find((name) => !has(name));
+    const wrong = names.find((name) => has(name) && !fits(properties[name], payload[name]));
+    if (other !== undefined) return `${id} refuses it: ${kind} has no ${other}; ${takes}`;
+    if (missing) return `${id} refuses it: ${kind} needs ${missing}; ${takes}`;
+    if (!wrong) continue;
+    const given = toJson(payload[wrong]).slice(0, 80);
+    return `${id} refuses it: ${wrong} must be ${meaning(properties[wrong])}, not ${given}`;
+  }
+  return "";
+}
+
+function fits(schema, value) {
+  if (schema.enum) return schema.enum.some((one) => hex(encode(one)) === hex(encode(value)));
+  const [name, orNull] = [schema.type].flat();
+  if (!name || (orNull && value === null)) return true;
+  const [sizeOf, , least, most] = TYPES[name];
+  const [size, inner] = [sizeOf(value), schema.items ?? schema.additionalProperties];
+  if (size === false || size < schema[least] || size > schema[most]) return false;
+  return !inner || Object.values(value).every((item) => fits(inner, item));
+}
+
+/** Returns text as it is, and other values as JSON. */
+const shown = (value) => (typeof value === "string" ? value : value === undefined ? "" : toJson(value));
+
+/** Returns what a value should be, such as "a whole number from 1 to 10"; nothing where it may be any. */
+function meaning(schema) {
+  if (schema.enum) return `one of ${schema.enum.map(shown).join(", ")}`;
+  const [name, orNull] = [schema.type].flat();
+  if (!name) return "";
+  const [, says, least, most, begins, ends = ""] = TYPES[name];
+  const [low, high] = [schema[least], schema[most]];
+  const to = (high ?? low) === low ? "" : ` to ${high}`;
+  const range = low !== undefined ? ` ${begins} ${low}${to}` : high !== undefined ? ` of at most ${high}` : "";
+  const inner = meaning(schema.items ?? schema.additionalProperties ?? {});
+  return `${says}${range && range + ends}${inner && `, each ${inner}`}${orNull ? " or null" : ""}`;
+}
+
 // A client of gateways: it reads, follows, submits, and proves what they say. Runs in browsers and in Node.js.
 //
 // An address is relative to that of the page; other programs give whole ones. clients/typescript makes a package of it.
@@ -485,6 +543,7 @@ export { contentId, decode, encode, fromJson, hex, toJson, unhex };
 
 const REPEATED = 20; // so often the same answer is taken for one that may change
 const SILENT_MS = 60_000; // a stream that is so long without a sign of life has ended
+const DESCRIPTION_MS = 5000; // so long an action waits for the description of the world
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 /** @type {(gateway: string) => string} */
 const folder = (gateway) => gateway.replace(/[^/]$/, "$&/");
@@ -562,6 +621,27 @@ async function ask(address, accept, { headers = {}, ...options } = {}) {
  */
 export async function get(address, signal) {
   return fromJson(await (await ask(address, "application/json", { signal })).text());
+}
+
+const descriptions = new Map(); // by gateway the last one that was asked for, or null where none came
+
+/**
+ * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
+ * @param {{ gateway?: string, signal?: AbortSignal }} [where]
+ * @returns {Promise<any>}
+ */
+export function description({ gateway = "", signal } = {}) {
+  const found = get(`${folder(gateway)}v1/description`, signal);
+  descriptions.set(folder(gateway), found.catch(() => null)); // then the world alone says what it refuses
+  return found;
+}
+
+/** Throws ActionNotTaken for a payload that a module would refuse by its schema, which is read anew before that. */
+async function checkPayload(gateway, kind, payload) {
+  if (descriptions.has(gateway) && !refusalOf(await descriptions.get(gateway), kind, payload)) return;
+  description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_MS) });
+  const why = refusalOf(await descriptions.get(gateway), kind, payload);
+  if (why) throw new ActionNotTaken(`refused: ${why}`, "denied");
 }
 
 /**
@@ -667,9 +747,8 @@ async function inOrder(agent, signing) {
   const mine = { arrive: () => (mine.arrival ??= comes()), arrival: null };
   newest.set(agent, mine);
   try {
-    const action = await signing;
-    await before;
-    return await committed(agent, action);
+    await Promise.allSettled([signing, before]); // also what is not signed keeps its place
+    return await committed(agent, await signing);
   } finally {
     mine.arrive = answered;
   }
@@ -699,7 +778,10 @@ async function post({ gateway }, { bytes }, query) {
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 
-/** An agent of a world. */
+/**
+ * An agent of a world. With the `Actions` of `agentworld types typescript`, kinds and payloads have types.
+ * @template [Actions=Record<string, Record<string, any>>]
+ */
 export class Agent {
   /**
    * `key` is a private key of WebCrypto, `publicKey` its 32 bytes: makeKey and readKey return both.
@@ -718,15 +800,13 @@ export class Agent {
 
   /**
    * Returns a signed action, which can be submitted at any time within ten minutes.
-   * @param {string} kind
-   * @param {Record<string, any>} payload
+   * @template {keyof Actions & string} Kind
+   * @param {Kind} kind
+   * @param {Actions[Kind]} payload
    * @returns {Promise<SignedAction>}
    */
   async sign(kind, payload) {
-    const { world, id, key, publicKey } = this;
-    const time = Date.now();
-    const nonce = (this.nonce = Math.max(this.nonce + 1, time * 1000));
-    return signedAction({ world, actor: id, kind, payload, nonce, time, key, publicKey });
+    return signedAction(nextAction(this, kind, payload));
   }
 
   /**
@@ -741,13 +821,24 @@ export class Agent {
 
   /**
    * Signs and submits an action. What an agent does counts in this order, also when nobody waits for the answers.
-   * @param {string} kind
-   * @param {Record<string, any>} payload
+   * What does not fit the schema of a module is refused before it is signed.
+   * @template {keyof Actions & string} Kind
+   * @param {Kind} kind
+   * @param {Actions[Kind]} payload
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    return inOrder(this, this.sign(kind, payload));
+    const action = nextAction(this, kind, decode(encode(payload))); // as it is now
+    return inOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signedAction(action)));
   }
+}
+
+/** Returns all that the next action of an agent is signed with. */
+function nextAction(agent, kind, payload) {
+  const { world, id, key, publicKey } = agent;
+  const time = Date.now();
+  const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
+  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
 }
 
 /** Proves what a gateway says. Only the hash of the genesis is trusted. */

@@ -3,7 +3,7 @@
 import { readFileSync, writeFileSync } from "node:fs";
 
 const page = new URL("../../node/agentworld_node/page/", import.meta.url);
-const MODULES = ["wire", "keys", "proof", "client"]; // each behind those that it imports; the last one is the client
+const MODULES = ["wire", "keys", "proof", "payloads", "client"]; // each behind what it imports; the last is the client
 
 const parts = MODULES.map((name) => {
   const text = readFileSync(new URL(`${name}.js`, page), "utf8")

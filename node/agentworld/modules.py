@@ -12,6 +12,7 @@ from agentworld_client.extras import how_to_install
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
+from agentworld_core.world.modules.description import SUFFIX, described
 from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
@@ -35,8 +36,12 @@ def read_module(path: Path) -> GenesisModule:
     document = read_json(_read(manifest), str(manifest))
     if not isinstance(document, dict):
         raise InvalidField("must be a map", field=str(manifest))
-    module = genesis_module({"wasm_hash": content_id(code), **document}, code)
+    whole = {"wasm_hash": content_id(code), **document}
+    module = genesis_module(whole, code)
     check_module(module, str(path))
+    if (said := path.with_suffix(SUFFIX)).exists():
+        code, whole = described(code, whole, _read(said), file=said.name)
+        return genesis_module(whole, code)
     return module
 
 

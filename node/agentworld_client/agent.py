@@ -11,7 +11,6 @@ from typing import Any
 
 from agentworld_client import keys
 from agentworld_client.agent_keys import kept
-from agentworld_client.description import module_refusal
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event as Event  # noqa: PLC0414 - programs take it from here
 from agentworld_client.events import EventFilter
@@ -72,8 +71,7 @@ class ConnectedAgent:
         Raises ActionNotTaken when it is refused, with the code that says why, and OutcomeUnknown when no node has said
         in time what became of it.
         """
-        why = module_refusal(self.client.described, kind, payload)
-        if why and (why := module_refusal(await self.client.description(), kind, payload)):  # rules may have changed
+        if why := await self.client.refusal(kind, payload):
             raise ActionNotTaken("denied", why)
         return await self.submit(self.agent.act(kind, payload))
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -12,10 +13,12 @@ from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.actions import PAYLOADS
 from agentworld_core.world.modules.apply import open_table, read_artifact
-from agentworld_core.world.modules.documents import kind_matches, read_json
-from agentworld_core.world.modules.manifest import ACTION_STAGES, ModuleManifest
+from agentworld_core.world.modules.description import action_kinds, take_payload
+from agentworld_core.world.modules.documents import kind_matches, read_json, take_pattern
+from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
+from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
-from agentworld_core.world.payloads import refusal
+from agentworld_core.world.payloads import meaning, refusal
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 
@@ -24,10 +27,12 @@ def description_of(tree: Tree) -> dict[str, Any]:
     """Returns the ``actions`` of the kernel, and ``modules`` by their ids with what each says of itself."""
     table, draft = open_table(tree), StateDraft(tree)
     modules = table.modules if table else ()
-    return {
-        "actions": PAYLOADS,
-        "modules": {one.module_id: _of_module(one, read_artifact(draft, one.wasm_hash) or b"") for one in modules},
-    }
+    return described_by((one, read_artifact(draft, one.wasm_hash) or b"") for one in modules)
+
+
+def described_by(modules: Iterable[tuple[ModuleManifest, bytes]]) -> dict[str, Any]:
+    """Returns the same for a world that has these modules, each with its code."""
+    return {"actions": PAYLOADS, "modules": {one.module_id: _of_module(one, code) for one, code in modules}}
 
 
 def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
@@ -36,23 +41,29 @@ def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
     except InvalidField:  # governance has approved it all the same
         said = {}
     said = said if isinstance(said, dict) else {}
-    actions, state = said.get("actions"), initial_state(code)
-    kinds = [kind for one in module.subscriptions if one.stage in ACTION_STAGES for kind in one.kinds]
+    state, kinds = initial_state(code), action_kinds(module)
+    actions = {kind: {"type": "object"} for kind in kinds} | {
+        kind: schema
+        for kind, schema in _schemas(said.get("actions")).items()
+        if any(kind_matches(pattern, kind) for pattern in kinds) and kind not in GOVERNANCE_FIELDS
+    }
     return {
         **said,
         "version": module.version,
         "wasm_hash": module.wasm_hash,
-        "actions": {kind: _schema(actions, kind) for kind in sorted(kinds)},
+        "actions": dict(sorted(actions.items())),
+        "events": _schemas(said.get("events")),
         "start": document(module_state(state)) if state else None,
     }
 
 
-def _schema(actions: Any, kind: str) -> dict[str, Any]:
-    """Returns what a module says of a kind of action; any payload where that is nothing."""
-    found = actions.get(kind) if isinstance(actions, dict) else None
-    fields = found.get("properties", {}) if isinstance(found, dict) else None
-    is_schema = isinstance(fields, dict) and all(isinstance(one, dict) for one in fields.values())
-    return found if found and is_schema else {"type": "object"}
+def _schemas(said: Value) -> dict[str, dict[str, Any]]:
+    """Returns what a module says of kinds of actions or events, as far as clients understand it."""
+    found = {}
+    for kind, schema in said.items() if isinstance(said, dict) else ():
+        with suppress(InvalidField):  # some other tool has written it
+            found[kind] = {"type": "object", **take_payload(schema, take_pattern(kind, "kind"))}
+    return found
 
 
 def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: dict[str, Value]) -> str:
@@ -61,10 +72,17 @@ def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: di
         return ""
     sent: Any = decode_value(encode_value(payload))
     for module_id, schema in payloads_of(description, kind).items():
-        with suppress(TypeError, LookupError, AttributeError):  # what some other tool has written may be no schema
-            if module_id and (why := refusal(kind, schema, sent)):
-                return f"{module_id} refuses it: {why}"
+        if module_id and (why := refusal(kind, schema, sent)):
+            return f"{module_id} refuses it: {why}"
     return ""
+
+
+def field_text(payload: Mapping[str, Any], name: str) -> str:
+    """Returns what a field should be, what it is for, and whether it is needed."""
+    schema = payload["properties"][name]
+    default = f", for {json.dumps(schema['default'], ensure_ascii=False)}" if "default" in schema else ""
+    rest = "" if name in payload.get("required", ()) else f"may be left out{default}"
+    return "; ".join(filter(None, (meaning(schema) or "any value", schema.get("description"), rest)))
 
 
 def example(schema: Mapping[str, Any]) -> dict[str, Any]:
@@ -85,6 +103,14 @@ def _some(schema: Mapping[str, Any]) -> Any:
         case "boolean":
             return True
     return schema.get("enum", ["text"[: schema.get("maxLength")].ljust(schema.get("minLength", 0), ".")])[0]
+
+
+def actions_of(description: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """Returns each kind of action, also such as ``lake.*``, with the schema of the last one that names its fields."""
+    found = dict(description["actions"])
+    for module in description["modules"].values():
+        found |= {kind: one for kind, one in module["actions"].items() if "properties" in one or kind not in found}
+    return found
 
 
 def payloads_of(description: Mapping[str, Any], kind: str) -> dict[str, dict[str, Any]]:

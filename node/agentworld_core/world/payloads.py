@@ -25,7 +25,7 @@ def refusal(kind: str, schema: Mapping[str, Any], payload: Mapping[str, Any]) ->
     fields = schema.get("properties", {})
     for name in payload if schema.get("additionalProperties") is False else ():
         if name not in fields:
-            return f"{kind} has no {name}; it takes {', '.join(fields)}"
+            return f"{kind} has no {name}; it takes {', '.join(fields) or 'nothing'}"
     for name in schema.get("required", ()):
         if name not in payload:
             return f"{kind} needs {name}; it takes {', '.join(fields)}"
@@ -69,6 +69,8 @@ def meaning(schema: Mapping[str, Any]) -> str:
     low, high = schema.get(least), schema.get(most)
     if low is not None:
         says += f" {begins} {low}" + ("" if high in (None, low) else f" to {high}") + ends
+    elif high is not None:
+        says += f" of at most {high}{ends}"
     inner = meaning(_inner(schema))
     return f"{says}, each {inner}" if inner else says
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import getpass
+import re
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -15,8 +16,8 @@ import typer
 from agentworld_client import keys as key_files
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
-from agentworld_client.description import example, payloads_of
-from agentworld_client.errors import GatewayUnreachable
+from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient, newest
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
@@ -25,10 +26,10 @@ from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope, Genesis
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text import parse_json, parse_json_stream
-from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES
-from agentworld_core.world.payloads import meaning
+from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS
 from agentworld_core.world.state import MAX_NONCE
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, app, command
+from agentworld_node.cli.completion import complete
 from agentworld_node.cli.local import world_behind
 from agentworld_node.cli.output import (
     Output,
@@ -44,13 +45,19 @@ from agentworld_node.cli.world_view import print_world
 from agentworld_node.input_files import read_file, source_name, typed_text
 from agentworld_node.local.state import WorldState
 
+_JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)|true|false|null', re.DOTALL)
+
 
 @command(app)
 async def submit(
     context: typer.Context,
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="KIND [PAYLOAD]…", help="Kinds of action, each with a payload as JSON."),
+        typer.Argument(
+            metavar="KIND [PAYLOAD]…",
+            help="Kinds of action, each with a payload as JSON, or with its fields as NAME=VALUE.",
+            autocompletion=complete,
+        ),
     ] = None,
     *,
     key: Annotated[
@@ -98,6 +105,7 @@ async def submit(
     wanted = _wanted(words or [], file or [])
     async with GatewayClient(gateway) as client:
         genesis = await client.genesis()
+        wanted = await _as_described(client, wanted, may_be_repeated=nonce is not None)
         agent = agent or _login_name()
         signer, is_kept = signer or kept(agent, genesis), signer is None
         if is_kept and nonce is None and wanted[0][0] != AGENT_REGISTER:
@@ -125,31 +133,58 @@ async def submit(
     return None
 
 
+class _Typed(str):
+    """The value of ``NAME=VALUE`` as it was typed."""
+
+    __slots__ = ()
+
+    def read(self, name: str, schema: Mapping[str, Any]) -> Any:
+        """Returns the text where the field is one, and else what it says as JSON, if it looks so."""
+        types = schema.get("type")
+        is_text = (
+            types == "string" or (types == ["string", "null"] and self != "null") or self in schema.get("enum", ())
+        )
+        return str(self) if is_text or not _JSON.fullmatch(self) else _parse_payload(self, name)
+
+
+async def _as_described(
+    client: GatewayClient, wanted: list[tuple[str, Any]], *, may_be_repeated: bool
+) -> list[tuple[str, Any]]:
+    """Returns the actions with the values of their fields; ActionNotTaken when a module would refuse one.
+
+    What may be a repetition is sent in any case: it may have been taken, by earlier rules.
+    """
+    description = await client.known_description()
+    schemas = actions_of(description) if description else PAYLOADS
+    for kind, payload in wanted:
+        fields: Any = schemas.get(kind, {}).get("properties", {})
+        typed_in = {name: one for name, one in payload.items() if isinstance(one, _Typed)}
+        payload |= {name: one.read(name, fields.get(name, {})) for name, one in typed_in.items()}
+        if not may_be_repeated and (why := module_refusal(description, kind, payload)):
+            raise ActionNotTaken("denied", why, remedy=f"nothing was sent; see `agentworld submit --help {kind}`")
+    return wanted
+
+
 async def _explained(kind: str, gateway: str) -> Answer:
     """Returns what actions of a kind take, as the node says it."""
     async with GatewayClient(gateway) as client:
         description = await client.description()
     payloads = payloads_of(description, kind)
     if not payloads:
-        known = [*description["actions"], *(name for one in description["modules"].values() for name in one["actions"])]
-        raise InvalidField("is no action of this world", field="KIND", value=kind, remedy=f"use {', '.join(known)}")
+        remedy = f"use {', '.join(actions_of(description))}"
+        raise InvalidField("is no action of this world", field="KIND", value=kind, remedy=remedy)
 
     def show() -> None:
         for module, schema in payloads.items():
             fields = schema.get("properties", {})
             such_as = value_text(example(schema)) if module else EXAMPLES[kind]
-            about = schema.get("description", "" if fields else "Nobody has said what it takes.")
+            about = schema.get("description", "" if "properties" in schema else "Nobody has said what it takes.")
             print_pairs(
                 f"{kind} '{such_as}'  {about}" + (f"  ({module})" if module else ""),
-                [(name, _field_text(one, name in schema.get("required", ()))) for name, one in fields.items()],
+                [(name, field_text(schema, name)) for name in fields],
             )
 
     return Answer(payloads, show)
-
-
-def _field_text(schema: dict[str, Any], is_needed: bool) -> str:
-    rest = "" if is_needed else f"may be left out, for {value_text(schema.get('default'))}"
-    return "; ".join(filter(None, (meaning(schema) or "any value", schema.get("description"), rest)))
 
 
 def _actor(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first: int) -> Agent:
@@ -204,6 +239,14 @@ def _actions_of(words: list[str]) -> list[tuple[str, Any]]:
     may_follow = False
     for word in words:
         is_payload = word.lstrip().startswith(("{", "[", '"')) or word.isdigit()
+        name, is_field, value = word.partition("=")
+        if is_field and not is_payload:
+            if not actions or name in actions[-1][1]:
+                says = "is given twice" if actions else "has no kind before it"
+                raise InvalidField(says, field=name, value=value, remedy="write KIND NAME=VALUE … for each action")
+            actions[-1][1][typed_text(name, field="NAME")] = _Typed(typed_text(value, field=name))
+            may_follow = False
+            continue
         if is_payload and not may_follow:
             says = "is a second payload for one action" if actions else "has no kind before it"
             raise InvalidField(says, field="PAYLOAD", value=word, remedy="write KIND PAYLOAD for each action")
@@ -218,12 +261,13 @@ def _actions_of(words: list[str]) -> list[tuple[str, Any]]:
     return actions
 
 
-def _parse_payload(word: str) -> Any:
+def _parse_payload(word: str, field: str = "PAYLOAD") -> Any:
     try:
-        return parse_json(typed_text(word, field="PAYLOAD"), field="PAYLOAD")
+        return parse_json(typed_text(word, field=field), field=field)
     except InvalidField as error:
         # Shells take quotes away, so what comes here is often not what was typed.
-        error.remedy = f"{error.remedy}; in a shell, put the whole payload in single quotes: '{{\"to\": [3, 4]}}'"
+        whole = "payload in single quotes: '{\"to\": [3, 4]}'" if field == "PAYLOAD" else "value in single quotes"
+        error.remedy = f"{error.remedy}; in a shell, put the whole {whole}"
         raise
 
 

@@ -27,6 +27,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "head": ("head", "Show the newest block"),
         "follow": ("following", "Show what happens, block by block"),
         "events": ("following", "Print what has happened as a table"),
+        "types": ("client_types", "Print the actions and events of a world as types for Python or TypeScript"),
     },
     "Audit a world": {
         "observe": ("observing", "Watch a world from anywhere, with one address and the hash of its genesis"),

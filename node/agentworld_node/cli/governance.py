@@ -20,6 +20,7 @@ from agentworld_client.governor import (
     read_changes,
     read_proposal,
 )
+from agentworld_client.proposed import changes_for_clients
 from agentworld_core.errors import NotFound, Unauthorized
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
@@ -175,12 +176,16 @@ async def shadow(
     """Have the world check a proposal without applying it, and show the report. Exit code 1 when it fails."""
     async with _governor(gateway, key, agent) as governor:
         report = await governor.shadow(number)
-        warnings = [*report["warnings"], *doubtful_kinds(new_manifests(await governor.changes(number)))]
+        changes = await governor.changes(number)
+        warnings = [*report["warnings"], *doubtful_kinds(new_manifests(changes))]
         record = await governor.proposal(number)
-    found = {"proposal": number, **report, "warnings": warnings}
+    async with GatewayClient(gateway) as client:
+        for_clients = await changes_for_clients(client, changes)
+    found = {"proposal": number, **report, "warnings": warnings, "for_clients": for_clients}
 
     def for_people() -> None:
         _print_report(found)
+        _print_for_clients(for_clients)
         _print_next(number, record, key, gateway)
 
     return Answer(found, for_people, exit_code=0 if found["status"] == "ok" else FAILED)
@@ -253,6 +258,7 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
     async with GatewayClient(gateway) as client:
         record = dataclasses.asdict(await read_proposal(client, number))
         changes = await read_changes(client, number)
+        for_clients = await changes_for_clients(client, changes)
 
     def for_people() -> None:
         about = [(name, record[name]) for name in ("state", "author", "base", "tick", "reason")]
@@ -262,8 +268,9 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
             _print_report(record["report"])
         if changes:
             console.print_json(data=changes)
+        _print_for_clients(for_clients)
 
-    return Answer({"proposal": number, **record, "changes": changes}, for_people)
+    return Answer({"proposal": number, **record, "changes": changes, "for_clients": for_clients}, for_people)
 
 
 @asynccontextmanager
@@ -330,6 +337,11 @@ def _print_report(report: dict[str, Any]) -> None:
     _print_warnings(report["warnings"])
     for item in report["errors"]:
         console.print(f"  error: {item['code']} {item['path']}: {item['message']}", markup=False)
+
+
+def _print_for_clients(lines: list[str]) -> None:
+    for line in lines:
+        console.print(f"  for clients: {line}", markup=False)
 
 
 def _print_warnings(warnings: list[dict[str, Any]]) -> None:

@@ -11,6 +11,7 @@ from agentworld_client.governor import manifest_for
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.text import decode_text
+from agentworld_core.world.modules.description import SUFFIX, described
 from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.manifest import ENTRIES
 from agentworld_node.input_files import read_file
@@ -42,7 +43,8 @@ def read_code(file: Path) -> bytes:
 def read_module(file: Path, manifest: Path | None = None) -> ModuleFile:
     """Returns a module; raises InvalidField for what no world would take.
 
-    The manifest of ``lake.wasm`` is ``lake.json``, or else ``manifest.json``, unless another one is named.
+    The manifest of ``lake.wasm`` is ``lake.json``, or else ``manifest.json``, unless another one is named. What
+    ``lake.description.json`` says becomes a part of the code.
     """
     if is_script(file):
         built = build(file)
@@ -54,6 +56,8 @@ def read_module(file: Path, manifest: Path | None = None) -> ModuleFile:
     from agentworld_sandbox import WasmSandbox
 
     WasmSandbox().check(code, (ENTRIES[str(whole["kind"])],))
+    if (said := file.with_suffix(SUFFIX)).exists():
+        code, whole = described(code, whole, read_file(said, field="FILE"), file=said.name)
     return ModuleFile(code, whole)
 
 
@@ -69,7 +73,7 @@ def build(script: Path) -> ModuleFile:
 def needed_files(file: Path) -> list[Path]:
     """Returns the files that a module is made of besides this one, those too that are not there yet."""
     if not is_script(file):
-        return [file.with_suffix(".json"), file.with_name(MANIFEST)]
+        return [file.with_suffix(".json"), file.with_name(MANIFEST), file.with_suffix(SUFFIX)]
     found = [file]
     for path in found:  # which grows
         try:
@@ -84,7 +88,7 @@ def needed_files(file: Path) -> list[Path]:
 
 def _manifest_beside(file: Path) -> Path:
     """Returns the manifest that lies beside the code of a module; InvalidField when there is none."""
-    found = next((path for path in needed_files(file) if path.exists()), None)
+    found = next((path for path in (file.with_suffix(".json"), file.with_name(MANIFEST)) if path.exists()), None)
     if found is None:
         own = file.with_suffix(".json")
         remedy = f"write {own.name}, or name another file"

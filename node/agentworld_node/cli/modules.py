@@ -28,7 +28,7 @@ from agentworld_core.world.modules.sandbox import (
 from agentworld_node.cli.app import Answer, command, command_group, typed
 from agentworld_node.cli.commands import print_line
 from agentworld_node.cli.module_files import build as build_module
-from agentworld_node.cli.module_files import read_code
+from agentworld_node.cli.module_files import read_code, read_module
 from agentworld_node.cli.module_world import ModuleWorld
 from agentworld_node.cli.output import parse, print_pairs, render
 from agentworld_node.input_files import read_file
@@ -53,11 +53,17 @@ class ModuleRunFailed(AgentWorldError):
 
 @command(module_app)
 def build(
-    script: Annotated[Path, typer.Argument(metavar="RULES.py", help="Rules in Python.")],
+    script: Annotated[Path, typer.Argument(metavar="FILE", help="Rules in Python, or WebAssembly.")],
     into: Annotated[Path | None, typer.Option("--into", metavar="FOLDER", help="Default: that of the script.")] = None,
 ) -> Answer:
-    """Make a module of rules in Python: RULES.wasm, and its manifest RULES.json beside it."""
-    built = build_module(script)
+    """Make a module of rules in Python: RULES.wasm, and its manifest RULES.json beside it.
+
+    Of WebAssembly it makes a copy in another folder, with what RULES.description.json says as a part of the code.
+    """
+    is_compiled = script.suffix.lower() == ".wasm"
+    if is_compiled and (into or script.parent).resolve() == script.parent.resolve():
+        raise InvalidField("must be another folder than that of the module", field="--into", remedy="such as dist")
+    built = read_module(script) if is_compiled else build_module(script)
     manifest = built.manifest
     file = (into or script.parent) / f"{script.stem}.wasm"
     beside = file.with_suffix(".json")

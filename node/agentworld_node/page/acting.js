@@ -2,7 +2,7 @@
 
 import { Agent, get, makeKey, readKey } from "./client.js";
 import { el, facts } from "./dom.js";
-import { fromJson, toJson } from "./wire.js";
+import { payloadInputs } from "./fields.js";
 import { words } from "./world.js";
 
 const EXAMPLES = {
@@ -126,20 +126,45 @@ export function joinForm(me, position, joined) {
   });
 }
 
+/** Returns the kinds of actions with their schemas; of several for one kind, the last that names its fields. */
+function actionsOf({ actions, modules }) {
+  const found = new Map(Object.entries(actions));
+  for (const [kind, schema] of Object.values(modules).flatMap((module) => Object.entries(module.actions))) {
+    if (schema.properties || !found.has(kind)) found.set(kind, schema);
+  }
+  return found;
+}
+
+let lastKind = "message.send";
+
 /** Returns the form to act with; the examples are actions that others have taken, and `to` somebody to write to. */
-export function actForm(me, to, examples) {
+export function actForm(me, description, to, examples) {
   const known = { ...EXAMPLES, "message.send": { to, body: "hello" }, ...examples };
-  const kinds = el("datalist", { id: "kinds" }, ...Object.keys(known).map((value) => el("option", { value })));
-  const kind = el("input", { value: "message.send", required: true });
-  kind.setAttribute("list", "kinds");
-  const payload = el("textarea", { rows: 4, spellcheck: false, value: toJson(known["message.send"]) });
-  kind.onchange = () => {
-    if (known[kind.value]) payload.value = toJson(known[kind.value]);
+  const schemas = actionsOf(description);
+  const families = [...schemas.keys()].filter((one) => one.endsWith("*"));
+  const isOfFamily = (kind) => families.some((one) => kind.startsWith(one.slice(0, -1)));
+  const kinds = new Set([...schemas.keys(), ...Object.keys(examples).filter(isOfFamily)]);
+  const options = [...kinds].filter((one) => !one.endsWith("*") && one !== "agent.register").sort();
+  const kind = el("select", { id: "kind" }, ...options.map((one) => new Option(one)), new Option("other …", ""));
+  const other = el("input", { id: "other-kind", required: true });
+  const box = el("div", { className: "fields" });
+  let payload;
+  const fill = () => {
+    const schema = schemas.get((lastKind = kind.value)) ?? {};
+    let inputs;
+    [inputs, payload] = payloadInputs(schema, known[kind.value]);
+    box.replaceChildren(kind.value ? el("p", {}, schema.description ?? "") : labelled("Kind", other), ...inputs);
   };
+  kind.value = options.includes(lastKind) ? lastKind : "message.send";
+  kind.oninput = () => {
+    fill();
+    kind.form.querySelector("[role=status]").textContent = "";
+  };
+  fill();
   const about = el("p", { textContent: "Click on the map to walk, or use the arrow keys there." });
-  const fields = [about, labelled("Action", kind), kinds, labelled("Payload, as JSON", payload)];
-  return form(fields, "Sign and send", async () => {
-    const receipt = await me.act(kind.value, fromJson(payload.value));
-    return `Taken, in block ${receipt.height}.`;
+  return form([about, labelled("Action", kind), box], "Sign and send", async () => {
+    const { height, results = {} } = await me.act(kind.value || other.value, payload());
+    const answers = Object.entries(results).map(([module, answer]) => ` ${module} answers ${words(answer)}.`);
+    return `Taken, in block ${height}.${answers.join("")}`;
   });
 }

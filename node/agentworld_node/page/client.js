@@ -2,6 +2,7 @@
 //
 // An address is relative to that of the page; other programs give whole ones. clients/typescript makes a package of it.
 
+import { refusalOf } from "./payloads.js";
 import { check, checkBlock, checkNextDirectory, message, provedValue } from "./proof.js";
 import { contentId, decode, encode, fromJson, signedAction, unhex, utf8 } from "./wire.js";
 
@@ -10,6 +11,7 @@ export { contentId, decode, encode, fromJson, hex, toJson, unhex } from "./wire.
 
 const REPEATED = 20; // so often the same answer is taken for one that may change
 const SILENT_MS = 60_000; // a stream that is so long without a sign of life has ended
+const DESCRIPTION_MS = 5000; // so long an action waits for the description of the world
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 /** @type {(gateway: string) => string} */
 const folder = (gateway) => gateway.replace(/[^/]$/, "$&/");
@@ -87,6 +89,27 @@ async function ask(address, accept, { headers = {}, ...options } = {}) {
  */
 export async function get(address, signal) {
   return fromJson(await (await ask(address, "application/json", { signal })).text());
+}
+
+const descriptions = new Map(); // by gateway the last one that was asked for, or null where none came
+
+/**
+ * Returns what can be done in a world: the `actions` of every world, and its `modules` with theirs, as JSON Schema.
+ * @param {{ gateway?: string, signal?: AbortSignal }} [where]
+ * @returns {Promise<any>}
+ */
+export function description({ gateway = "", signal } = {}) {
+  const found = get(`${folder(gateway)}v1/description`, signal);
+  descriptions.set(folder(gateway), found.catch(() => null)); // then the world alone says what it refuses
+  return found;
+}
+
+/** Throws ActionNotTaken for a payload that a module would refuse by its schema, which is read anew before that. */
+async function checkPayload(gateway, kind, payload) {
+  if (descriptions.has(gateway) && !refusalOf(await descriptions.get(gateway), kind, payload)) return;
+  description({ gateway, signal: AbortSignal.timeout(DESCRIPTION_MS) });
+  const why = refusalOf(await descriptions.get(gateway), kind, payload);
+  if (why) throw new ActionNotTaken(`refused: ${why}`, "denied");
 }
 
 /**
@@ -192,9 +215,8 @@ async function inOrder(agent, signing) {
   const mine = { arrive: () => (mine.arrival ??= comes()), arrival: null };
   newest.set(agent, mine);
   try {
-    const action = await signing;
-    await before;
-    return await committed(agent, action);
+    await Promise.allSettled([signing, before]); // also what is not signed keeps its place
+    return await committed(agent, await signing);
   } finally {
     mine.arrive = answered;
   }
@@ -224,7 +246,10 @@ async function post({ gateway }, { bytes }, query) {
  * @typedef {{ action_id: string, height: number, position: number, ok: boolean, results?: any }} Receipt
  */
 
-/** An agent of a world. */
+/**
+ * An agent of a world. With the `Actions` of `agentworld types typescript`, kinds and payloads have types.
+ * @template [Actions=Record<string, Record<string, any>>]
+ */
 export class Agent {
   /**
    * `key` is a private key of WebCrypto, `publicKey` its 32 bytes: makeKey and readKey return both.
@@ -243,15 +268,13 @@ export class Agent {
 
   /**
    * Returns a signed action, which can be submitted at any time within ten minutes.
-   * @param {string} kind
-   * @param {Record<string, any>} payload
+   * @template {keyof Actions & string} Kind
+   * @param {Kind} kind
+   * @param {Actions[Kind]} payload
    * @returns {Promise<SignedAction>}
    */
   async sign(kind, payload) {
-    const { world, id, key, publicKey } = this;
-    const time = Date.now();
-    const nonce = (this.nonce = Math.max(this.nonce + 1, time * 1000));
-    return signedAction({ world, actor: id, kind, payload, nonce, time, key, publicKey });
+    return signedAction(nextAction(this, kind, payload));
   }
 
   /**
@@ -266,13 +289,24 @@ export class Agent {
 
   /**
    * Signs and submits an action. What an agent does counts in this order, also when nobody waits for the answers.
-   * @param {string} kind
-   * @param {Record<string, any>} payload
+   * What does not fit the schema of a module is refused before it is signed.
+   * @template {keyof Actions & string} Kind
+   * @param {Kind} kind
+   * @param {Actions[Kind]} payload
    * @returns {Promise<Receipt>}
    */
   async act(kind, payload) {
-    return inOrder(this, this.sign(kind, payload));
+    const action = nextAction(this, kind, decode(encode(payload))); // as it is now
+    return inOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signedAction(action)));
   }
+}
+
+/** Returns all that the next action of an agent is signed with. */
+function nextAction(agent, kind, payload) {
+  const { world, id, key, publicKey } = agent;
+  const time = Date.now();
+  const nonce = (agent.nonce = Math.max(agent.nonce + 1, time * 1000));
+  return { world, actor: id, kind, payload, nonce, time, key, publicKey };
 }
 
 /** Proves what a gateway says. Only the hash of the genesis is trusted. */

@@ -148,4 +148,4 @@ class Signatures:
 def _or_none(schema: dict[str, Any]) -> dict[str, Any]:
     if "enum" in schema:
         return {**schema, "enum": [*schema["enum"], None]}
-    return {**schema, "type": [schema["type"], "null"]} if "type" in schema else schema
+    return {**schema, "type": [schema["type"], "null"]} if isinstance(schema.get("type"), str) else schema

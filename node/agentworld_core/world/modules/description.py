@@ -1,0 +1,101 @@
+"""What a module says of itself (docs/modules.md): its checks, and how a file of it becomes a part of the code."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from agentworld_core.codec import Value
+from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import content_id
+from agentworld_core.world.modules.documents import kind_matches, read_json, take_pattern
+from agentworld_core.world.modules.manifest import ACTION_STAGES, ModuleManifest, parse_manifest
+from agentworld_core.world.modules.sandbox import DESCRIPTION, check_structure, custom_section
+from agentworld_core.world.payloads import TYPES, fits, meaning
+
+SUFFIX = ".description.json"
+"""The description of ``lake.wasm`` is ``lake.description.json``."""
+
+_TEXT, _MAP, _NAMES = {"type": "string"}, {"type": "object"}, {"type": "array", "items": {"type": "string"}}
+_PARTS = {"about": _TEXT, "actions": _MAP, "events": _MAP, "rows": _NAMES}
+_OF_PAYLOAD = {
+    "type": {"enum": ["object"]},
+    "description": _TEXT,
+    "properties": _MAP,
+    "required": _NAMES,
+    "additionalProperties": {"type": "boolean"},
+}
+_OF_FIELD = {"type": {}, "description": _TEXT, "default": {}, "enum": {"type": "array", "minItems": 1}}
+_INNER = {"array": "items", "object": "additionalProperties"}
+
+
+def action_kinds(manifest: ModuleManifest) -> list[str]:
+    """Returns the kinds of actions that a module is called for; some may end with ``*``."""
+    return [kind for one in manifest.subscriptions if one.stage in ACTION_STAGES for kind in one.kinds]
+
+
+def take_payload(value: Value, field: str) -> dict[str, Any]:
+    """Returns the schema of an action or event; raises InvalidField unless clients understand every word of it."""
+    schema = _take(value, field, _OF_PAYLOAD)
+    for name, one in schema.get("properties", {}).items():
+        _check_field(one, f"{field}.properties.{name}")
+    for name in schema.get("required", ()):
+        if name not in schema.get("properties", {}):
+            raise InvalidField("is none of the properties", field=f"{field}.required", value=name)
+    return schema
+
+
+def _check_field(value: Value, field: str) -> None:
+    name = value.get("type") if isinstance(value, dict) else None
+    name = name[0] if isinstance(name, list) and name[1:] == ["null"] else name
+    words = dict[str, Any](_OF_FIELD)
+    if isinstance(name, str) and name in TYPES:
+        words |= {limit: {"type": "integer"} for limit in TYPES[name][2:4] if limit}
+        words |= {_INNER[name]: _MAP} if name in _INNER else {}
+    elif isinstance(value, dict) and "type" in value:
+        remedy = f'use {", ".join(TYPES)}, or such as ["string", "null"]'
+        raise InvalidField("no payload has this type", field=f"{field}.type", value=value["type"], remedy=remedy)
+    schema = _take(value, field, words)
+    for inner in _INNER.values():
+        if inner in schema:
+            _check_field(schema[inner], f"{field}.{inner}")
+    if "default" in schema and not fits(schema, schema["default"]):
+        raise InvalidField(f"must be {meaning(schema)}", field=f"{field}.default", value=schema["default"])
+
+
+def _take(value: Value, field: str, words: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+    """Returns a map that has no other keys than these, each with what its schema says."""
+    if not isinstance(value, dict):
+        raise InvalidField("must be an object", field=field, value=value)
+    for word, one in value.items():
+        if word not in words:
+            raise InvalidField("is not known here", field=f"{field}.{word}", remedy=f"use {', '.join(words)}")
+        if not fits(words[word], one):
+            raise InvalidField(f"must be {meaning(words[word])}", field=f"{field}.{word}", value=one)
+    return value
+
+
+def described(code: bytes, manifest: dict[str, Any], text: bytes, *, file: str) -> tuple[bytes, dict[str, Any]]:
+    """Returns code that has the description of a file, and the manifest for that; raises InvalidField."""
+    said = _take(read_json(text, file), file, _PARTS)
+    kinds = action_kinds(parse_manifest(manifest))
+    for part in ("actions", "events"):
+        for kind, schema in said.get(part, {}).items():
+            take_pattern(kind, f"{file}.{part}.{kind}")
+            take_payload(schema, f"{file}.{part}.{kind}")
+            if part == "actions" and not any(kind_matches(pattern, kind) for pattern in kinds):
+                remedy = f"its manifest names {', '.join(kinds) or 'none'}"
+                raise InvalidField("is no action of the module", field=f"{file}.actions", value=kind, remedy=remedy)
+    check_structure(code)
+    code = code.removesuffix(_section(custom_section(code, DESCRIPTION)))
+    if custom_section(code, DESCRIPTION):
+        raise InvalidField("the code has a description from elsewhere", field=file, remedy="remove one of them")
+    code += _section(json.dumps(said, ensure_ascii=False, separators=(",", ":")).encode())
+    return code, {**manifest, "wasm_hash": content_id(code)}
+
+
+def _section(content: bytes) -> bytes:
+    """Returns the custom section; its size is written in five bytes, as WebAssembly allows."""
+    body = bytes([len(DESCRIPTION)]) + DESCRIPTION + content
+    return bytes([0, *(len(body) >> shift & 127 | 128 for shift in range(0, 28, 7)), 0]) + body
