@@ -18,8 +18,8 @@ from agentworld_core.world.actions import PAYLOADS
 from agentworld_node.cli.app import DEFAULT_GATEWAY
 
 _SECONDS = 1.0
-_OTHERS = re.compile(r"[^\w .,;=+@/-]")
-"""What a world says goes through the ``eval`` of a shell, so these characters are never passed on."""
+_WORD, _OTHERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
+"""What a world says goes through the ``eval`` of a shell, so only plain characters are passed on."""
 
 
 def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
@@ -35,19 +35,21 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
     found: list[tuple[str, str]] = []
     if at is not None and all("=" in word for word in words[at + 1 :]) and not context.params.get("explain"):
         payload, given = schemas[words[at]], [word.partition("=")[0] for word in words[at + 1 :]]
-        for name, schema in payload.get("properties", {}).items():
-            values = _values(schema, is_begun="=" in cut + incomplete) if name not in given else []
-            found += [(f"{name}={value}", field_text(payload, name)) for value in values]
-    found = [(word.removeprefix(cut), says) for word, says in found if word.startswith(cut + incomplete)]
+        fields = {name: one for name, one in payload.get("properties", {}).items() if name not in given}
+        found = [(f"{name}={one}", field_text(payload, name)) for name in fields for one in _values(fields[name])]
+    begun = cut + incomplete
+    found = [(word.removeprefix(cut), says) for word, says in found if word.startswith(begun) and word != begun]
+    if len(found) == 1 and found[0][0].endswith("="):
+        found.append((f"{found[0][0]}...", found[0][1]))  # behind a word that is alone, a shell would put a space
     if not found and not cut:
         found = [(kind, one.get("description", "")) for kind, one in schemas.items()]
-    return [(word, _OTHERS.sub("", says)) for word, says in found if word and not re.search(r"[^\w.=+@/-]", word)]
+    return [(word, _OTHERS.sub("", says)) for word, says in found if _WORD.fullmatch(word)]
 
 
-def _values(schema: Mapping[str, Any], *, is_begun: bool) -> list[str]:
-    """Returns the choices of a field. Others have two words that part behind ``=``, so that a shell stops there."""
-    choices = schema.get("enum") or ([True, False] if schema.get("type") == "boolean" else [])
-    return [one if isinstance(one, str) else json.dumps(one) for one in choices] or ([] if is_begun else ["", "..."])
+def _values(schema: Mapping[str, Any]) -> list[str]:
+    """Returns the choices of a field, or else one that is empty."""
+    choices = schema.get("enum") or ([True, False] if schema.get("type") == "boolean" else [""])
+    return [one if isinstance(one, str) else json.dumps(one) for one in choices]
 
 
 async def _schemas(gateway: str) -> Mapping[str, Any]:

@@ -22,6 +22,7 @@ from agentworld_client import description
 from agentworld_client.description import example
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
+from agentworld_core.world.modules.description import take_payload
 from agentworld_core.world.modules.sandbox import DESCRIPTION, check_exports, custom_section
 from agentworld_core.world.modules.signatures import Signatures
 from agentworld_core.world.payloads import refusal
@@ -101,6 +102,7 @@ def test_a_module_says_what_it_takes_emits_and_keeps(described):
     assert [*described["actions"]["lake.sail"]["properties"]][:3] == ["to", "crew", "name"]
     assert described["events"] == {"lake.caught": {"type": "object", "properties": {"agent": {}, "fish": {}}}}
     assert described["rows"] == ["boats"]
+    assert all(take_payload(one, kind) for kind, one in (described["actions"] | described["events"]).items())
 
 
 @pytest.mark.parametrize("native", [False, True])
@@ -124,12 +126,10 @@ async def test_an_agent_that_knows_the_rules_signs_nothing_that_they_refuse(file
     world = World([file])
     async with world.connect(agent="ada") as ada:
         await ada.register()
-        for height in (2, 1):  # without the description, and with it
-            before = world.height
-            with pytest.raises(ActionNotTaken, match="typed-lake refuses it: nets must be a whole number") as refused:
-                await ada.act("lake.fish", nets=50)
-            assert (refused.value.code, world.height - before) == ("denied", height - 1)
-            await ada.client.description()
+        before = world.height
+        with pytest.raises(ActionNotTaken, match="typed-lake refuses it: nets must be a whole number") as refused:
+            await ada.act("lake.fish", nets=50)
+        assert (refused.value.code, world.height) == ("denied", before)
         await ada.act("lake.sail", to="north", crew=("ada", "bob"))
 
 
@@ -159,12 +159,13 @@ def test_what_a_module_says_may_be_nonsense(said):
     [
         "int", "str", "bool", "dict", "Any", "list[int]", "int | None", "Literal['a']", "Annotated[int, range(-9, 0)]",
         "Annotated[int, range(5, 9)]", "Annotated[str, range(9, 20)]", "Annotated[str, range(2)]",
-        "Annotated[list[list[int]], range(2, 3)]",
+        "Annotated[list[list[int]], range(2, 3)]", "Optional[int | None]",
     ],
 )  # fmt: skip
 def test_an_example_passes(field):
     tree = ast.parse(f"@on('x.y')\ndef f(state, action, n: {field}): pass")
     schema = Signatures("", tree).payload(tree.body[0])
+    assert take_payload(schema, "x.y") == schema
     assert not refusal("x.y", schema, example(schema))
     assert Draft202012Validator(schema).is_valid(example(schema))
 

@@ -15,6 +15,7 @@ from aiohttp.test_utils import TestServer
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
+from agentworld_client.description import module_refusal
 from agentworld_core.codec import encode
 from agentworld_core.membership.directory import directory_hash
 from agentworld_node.api.page import FOLDER
@@ -275,3 +276,25 @@ import {{ decode, unhex }} from "{FOLDER}/wire.js";
 console.log(directoryHash({{ encoded: decode(unhex("{encode(directory).hex()}")) }}));
 """
         assert await run(tmp_path, program) == (0, f"{directory_hash(directory)}\n")
+
+
+async def test_javascript_refuses_the_payloads_that_python_refuses(tmp_path: Path) -> None:
+    text, number = {"type": "string", "minLength": 1, "maxLength": 2}, {"type": "integer", "minimum": 0}
+    fields = [
+        *({}, text, number, {"type": "boolean"}, {"type": ["integer", "null"], "maximum": 2**60}, {"type": "object"}),
+        *({"enum": ["a", 1]}, {"type": "array", "items": text, "minItems": 1, "maxItems": 1}),
+        {"type": "object", "additionalProperties": number},
+    ]
+    values = [None, True, False, 0, 1, -1, 2**60, 2**60 + 1, "", "a", "🦆🦆", "abc", [], ["a"], [1], {}, {"a": -1}]
+    payloads = [{}, {"a": 1, "constructor": 1}, *({"a": one} for one in values)]
+    schemas = [{"properties": {"a": one}, "required": ["a"], "additionalProperties": False} for one in fields]
+    worlds = [{"actions": {}, "modules": {"m": {"actions": {"x.y": one}}}} for one in schemas]
+    cases = [(world, payload) for world in worlds for payload in payloads]
+    program = f"""
+import {{ refusalOf }} from "{FOLDER}/payloads.js";
+import {{ fromJson }} from "{FOLDER}/wire.js";
+for (const [world, payload] of fromJson({json.dumps(json.dumps(cases))})) console.log(refusalOf(world, "x.y", payload));
+"""
+    _, printed = await run(tmp_path, program)
+    ours = [module_refusal(world, "x.y", payload) for world, payload in cases]
+    assert [one.partition(", not ")[0] for one in printed.splitlines()] == [one.partition(", not ")[0] for one in ours]

@@ -1,0 +1,204 @@
+"""What other programs make of the description of a world: shells, type checkers, and a browser."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import pty
+import socket
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from typer._completion_shared import get_completion_script
+
+from agentworld_sandbox.scripts import build_script
+from tests.browser import Chromium, Firefox, Page, page
+from tests.described import HARBOUR
+from tests.integration.test_typescript_client import QUIET, package, project
+from tests.integration.worlds import LocalWorld, until, world
+from tests.js_packages import ROOT, run
+from tests.system_packages import provide
+
+__all__ = ["package", "project"]  # fixtures
+AGENTWORLD = (sys.executable, "-m", "agentworld_node")
+
+
+@contextlib.asynccontextmanager
+async def harbour(folder: Path) -> AsyncIterator[str]:
+    """The address of a world that has these rules."""
+    artifact = {"configMapKeyRef": {"name": "harbour", "key": "harbour.wasm"}}
+    modules = [{"moduleId": "harbour", "version": "1.0.0", "artifact": artifact}]
+    async with LocalWorld(folder, world(1, genesis={"modules": modules})) as local:
+        code, manifest = build_script("harbour.py", HARBOUR.encode())
+        beside = folder / "manifests" / "harbour"
+        beside.mkdir()
+        (beside / "harbour.wasm").write_bytes(code)
+        (beside / "manifest.json").write_text(json.dumps(manifest))
+        yield str((await local.up()).gateway)
+
+
+@pytest.mark.parametrize("browser", [Chromium, Firefox])
+async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type[Page]) -> None:
+    async with page(tmp_path, browser) as seen, harbour(tmp_path) as gateway:
+
+        async def sent(kind: str, says: str, **fields: str) -> None:
+            await seen.put("#kind", kind)
+            for name, value in fields.items():
+                await seen.put({"json": "textarea", "other": "#other-kind"}.get(name, f"[name={name}]"), value)
+            await seen.click("#details button", "Sign and send")
+            await seen.shows("#details [role=status]", says)
+
+        await seen.open(f"{gateway}/")
+        await seen.shows("#details", "The first action makes the first block")
+        await seen.click("#act", "Join")
+        await seen.click("#details button", "Join")
+        await seen.shows("#details", "Send a message")
+        await seen.put("#kind", "harbour.fish")
+        await seen.shows("#details", "Fish in the harbour.")
+        await seen.shows("#details small", "how many nets the boat casts · a whole number from 1 to 10")
+        await seen.put("[name=nets]", "11")
+        assert await seen.run("document.querySelector('[name=nets]').validity.rangeOverflow")
+        await sent("harbour.sail", "name must be text of 0 to 4 characters", name="Berta")
+        await sent("harbour.sail", "crew is no JSON", crew="[ada]")
+        await sent("harbour.fish", "Taken, in block 2. harbour answers 3.", nets="3")
+        await sent("harbour.sail", "in block 3")
+        await sent("harbour.sail", "in block 4", to="south", name="", slow="true", depth=str(2**60 + 1), more="7")
+        await sent("harbour.look", "in block 5", json='{"far": 1}')
+        await sent("", "harbour answers pier.walk", other="pier.walk")
+        await sent("agent.move", "in block 7", to="-8")
+        await seen.shows("#agents li", "-8, 4")
+        assert not seen.problems
+        said = await asyncio.to_thread(run, *AGENTWORLD, "events", "action.taken", "-o", "json", "-g", gateway)
+    usual = {"to": "north", "name": "Ida", "slow": False, "crew": [], "depth": None, "load": {}, "more": "7"}
+    assert [one["payload"] for one in map(json.loads, said.splitlines()) if one["kind"] == "harbour.sail"] == [
+        usual,
+        usual | {"to": "south", "name": "", "slow": True, "depth": 2**60 + 1, "more": 7},
+    ]
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+async def test_a_shell_completes_kinds_fields_and_choices(tmp_path: Path, shell: str) -> None:
+    if missing := provide({shell: shell}):
+        pytest.skip(missing)
+    (tmp_path / "agentworld").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{MAIN}" "$@"\n')
+    (tmp_path / "agentworld").chmod(0o755)
+    script = get_completion_script(prog_name="agentworld", complete_var="_AGENTWORLD_COMPLETE", shell=shell)
+    (tmp_path / "completion").write_text(("autoload compinit; compinit -u -D\n" if shell == "zsh" else "") + script)
+    ours, theirs = pty.openpty()
+    os.set_blocking(ours, False)
+    typed = tmp_path / "typed"
+    async with harbour(tmp_path) as gateway:
+        process = await asyncio.create_subprocess_exec(
+            *("setsid", "--ctty", shell, {"bash": "--norc", "zsh": "-f", "fish": "--no-config"}[shell]),
+            **dict.fromkeys(("stdin", "stdout", "stderr"), theirs),
+            cwd=tmp_path,
+            env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path), "TERM": "vt100"},
+        )
+
+        async def has_run() -> str:
+            with contextlib.suppress(BlockingIOError):
+                print(os.read(ours, 65536))
+            return typed.read_text() if typed.exists() else ""
+
+        try:
+            os.write(ours, b"source completion; echo ready > typed\n")
+            await until(has_run, "the shell has started")
+            typed.unlink()
+            keys = "harbour.f\tne\t3 harbour.sa\tto=s\tsl\tt\t"
+            os.write(ours, f"agentworld submit -g {gateway} {keys} > typed\x01echo \n".encode())
+            line = await until(has_run, "the line is completed")
+        finally:
+            process.kill()
+            await process.wait()
+            os.close(ours)
+            os.close(theirs)
+    assert line.split()[4:] == ["harbour.fish", "nets=3", "harbour.sail", "to=south", "slow=true"]
+    assert not (tmp_path / "sailed").exists()
+
+
+MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_node.cli import main; main()"
+
+
+@pytest.mark.parametrize("is_listening", [False, True])
+def test_where_no_world_answers_completion_quietly_has_the_actions_of_every_world(is_listening: bool) -> None:
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        if is_listening:
+            silent.listen()
+        words = f"COMP_WORDS=agentworld\nsubmit\n-g\nhttp://127.0.0.1:{silent.getsockname()[1]}\nagent."
+        variables = ("_AGENTWORLD_COMPLETE=complete_bash", words, "COMP_CWORD=4")
+        said = run("env", *variables, "sh", "-c", 'exec "$@" 2>&1', "-", sys.executable, "-c", MAIN)
+    assert said.split() == ["agent.register", "agent.move"]
+
+
+async def test_mypy_and_a_world_take_the_types_for_python(tmp_path: Path) -> None:
+    (tmp_path / "ada.py").write_text(
+        """import asyncio, sys
+from agentworld_client.agent import connect
+from agentworld_client.keys import generate
+from harbour_types import Actions, HarbourCaughtEvent
+
+async def wrong(ada: Actions) -> None:
+    await ada.harbour_fish(nets="3")  # type: ignore[arg-type]
+    await ada.harbour_fish()  # type: ignore[call-arg]
+    await ada.harbour_sail(to="west")  # type: ignore[arg-type]
+    caught: HarbourCaughtEvent = {"fsh": 1}  # type: ignore[typeddict-unknown-key]
+
+async def main() -> None:
+    async with connect(sys.argv[1], key=generate(), agent="ada") as agent:
+        ada = Actions(agent)
+        await ada.agent_register(position=[0, 0])
+        await ada.harbour_look(far=1)
+        print((await ada.harbour_sail(to="south", crew=["bob"], depth=None, load={"salt": 1})).results)
+
+asyncio.run(main())
+"""
+    )
+    async with harbour(tmp_path) as gateway:
+        text = await asyncio.to_thread(run, *AGENTWORLD, "types", "python", "-g", gateway)
+        (tmp_path / "harbour_types.py").write_text(text)
+        said = await asyncio.to_thread(run, sys.executable, "ada.py", gateway, cwd=tmp_path)
+    assert said == "{'harbour': ['south', 'Ida', False, ['bob'], None, {'salt': 1}, '7']}\n"
+    mypy = (sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "ada.py", "harbour_types.py")
+    run("env", f"MYPYPATH={ROOT / 'node'}", "sh", "-c", 'exec "$@" >&2', "-", *mypy, cwd=tmp_path)
+
+
+async def test_tsc_and_a_world_take_the_types_for_typescript(project: Path, tmp_path: Path) -> None:
+    run("npm", "install", *QUIET, "typescript@5.4.5", "@types/node@20", cwd=project)
+    run("npm", "pkg", "set", "type=module", cwd=project)
+    (project / "ivy.ts").write_text(
+        """import { ActionNotTaken, Agent, description, makeKey } from "agent-world";
+import type { Actions, Events } from "./harbour.js";
+
+const gateway = process.argv[2];
+const ivy = new Agent<Actions>({ gateway, world: "aurora", id: "ivy", ...(await makeKey()) });
+const refused = (error: ActionNotTaken) => console.log(error.code, error.message);
+await ivy.act("agent.register", { position: [0, 0] });
+// @ts-expect-error: no such choice
+await ivy.act("harbour.sail", { to: "west" }).catch(refused);
+// @ts-expect-error: a field is missing
+await ivy.act("harbour.fish", {}).catch(refused);
+// @ts-expect-error: no such kind
+const later = () => ivy.act("harbour.fsh", { nets: 1 });
+const caught: Events["harbour.caught"] = { fish: 1 };
+console.log((await description({ gateway })).height);
+await ivy.act("pier.walk", {});
+console.log((await ivy.act("harbour.fish", { nets: 3 })).results);
+"""
+    )
+    async with harbour(tmp_path) as gateway:
+        text = await asyncio.to_thread(run, *AGENTWORLD, "types", "typescript", "-g", gateway)
+        (project / "harbour.ts").write_text(text)
+        options = ("--strict", "--target", "es2022", "--module", "nodenext", "--types", "node")
+        await asyncio.to_thread(run, "sh", "-c", 'npx tsc "$@" >&2', "-", *options, "ivy.ts", cwd=project)
+        said = await asyncio.to_thread(run, "node", "ivy.js", gateway, cwd=project)
+    assert said.splitlines() == [
+        'denied refused: harbour refuses it: to must be one of north, south, not "west"',
+        "denied refused: harbour refuses it: harbour.fish needs nets; it takes nets",
+        "1",
+        "{ harbour: 3 }",
+    ]

@@ -1,0 +1,93 @@
+"""A description beside the code of a module in C or TypeScript: it is checked, and becomes a part of the code."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from agentworld.world import World
+from agentworld_client.description import described_by, module_refusal
+from agentworld_client.errors import ActionNotTaken
+from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import content_id
+from agentworld_core.world.modules.description import described
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_node.cli.module_files import needed_files, read_module
+from agentworld_sandbox.scripts import build_script
+from tests.described import HARBOUR
+from tests.unit.node.cli.test_cli import invoke
+
+FOLDER = Path(__file__).parents[3] / "examples/modules/typescript"
+CODE = (FOLDER / "purse.wasm").read_bytes()
+MANIFEST = json.loads((FOLDER / "purse.json").read_text())
+
+
+def pay(field):
+    return {"actions": {"purse.pay": {"properties": {"to": field}}}}
+
+
+async def test_a_program_and_the_commands_make_the_same_module_of_the_files():
+    module = read_module(FOLDER / "purse.wasm")
+    assert module.manifest == MANIFEST | {"wasm_hash": content_id(module.code)} != MANIFEST
+    assert FOLDER / "purse.description.json" in needed_files(FOLDER / "purse.wasm")
+    async with World([FOLDER / "purse.wasm"]).connect(agent="ada") as ada:
+        await ada.register()
+        purse = (await ada.client.description())["modules"]["purse"]
+        assert (purse["wasm_hash"], purse["rows"]) == (module.manifest["wasm_hash"], ["coins", "order"])
+        assert (await ada.act("purse.richest")).results == {"purse": []}
+        with pytest.raises(ActionNotTaken, match="amount must be a whole number from 1 to 1000000, not 0"):
+            await ada.act("purse.pay", to="bob", amount=0)
+
+
+def test_a_build_writes_a_copy_that_needs_no_other_file(tmp_path):
+    folder = Path(shutil.copytree(FOLDER, tmp_path / "source", ignore=shutil.ignore_patterns("node_modules")))
+    assert "must be another folder" in invoke("module", "build", folder / "purse.wasm").stderr
+    assert invoke("module", "build", folder / "purse.wasm", "--into", tmp_path).exit_code == 0
+    assert read_module(tmp_path / "purse.wasm") == read_module(folder / "purse.wasm")
+    assert (folder / "purse.wasm").read_bytes() == CODE
+
+
+def test_a_new_description_takes_the_place_of_the_last_one():
+    first = described(CODE, MANIFEST, b'{"about": "coins"}', file="p")
+    assert described(*first, b"{}", file="p") == described(CODE, MANIFEST, b"{}", file="p")
+    with pytest.raises(InvalidField, match="has a description from elsewhere"):
+        described(*build_script("harbour.py", HARBOUR.encode()), b"{}", file="p")
+
+
+def test_kinds_of_a_family_can_be_described_but_not_those_of_governance():
+    manifest = MANIFEST | {"subscriptions": [{"action_kinds": ["*"], "stage": "post_action"}]}
+    said = pay({"type": "integer", "maximum": 3})
+    said["actions"]["proposal.apply"] = {"additionalProperties": False}
+    code, manifest = described(CODE, manifest, json.dumps(said).encode(), file="p")
+    found = described_by([(parse_manifest(manifest), code)])
+    assert module_refusal(found, "purse.pay", {"to": 4}).endswith("to must be a whole number of at most 3, not 4")
+    assert not module_refusal(found, "proposal.apply", {"proposal": 1})
+
+
+@pytest.mark.parametrize(
+    ("said", "says"),
+    [
+        ([], "p: must be an object"),
+        ({"action": {}}, "p.action: is not known here; use about, actions, events, rows"),
+        ({"rows": "coins"}, "p.rows: must be a list, each text"),
+        ({"events": {"Paid": {}}}, "p.events.Paid: must be a kind"),
+        ({"actions": {"purse.py": {}}}, "its manifest names purse.pay, purse.richest"),
+        ({"actions": {"purse.pay": {"required": ["to"]}}}, "p.actions.purse.pay.required: is none of the properties"),
+        (pay("string"), "p.actions.purse.pay.properties.to: must be an object"),
+        (pay({"type": "number"}), "to.type: no payload has this type"),
+        (pay({"type": ["string", "integer"]}), "to.type: no payload has this type"),
+        (pay({"type": "string", "maximum": 3}), "to.maximum: is not known here; use type, description, default, enum"),
+        (pay({"type": "integer", "maximum": "3"}), "to.maximum: must be a whole number"),
+        (pay({"type": "integer", "maximum": 1.5}), "must be a whole number"),
+        (pay({"type": "array", "items": {"pattern": "a"}}), "to.items.pattern: is not known here"),
+        (pay({"enum": []}), "to.enum: must be a list"),
+        (pay({"type": "string", "default": 1}), "to.default: must be text"),
+    ],
+)
+def test_a_mistake_is_named_with_its_place(said, says):
+    with pytest.raises(InvalidField) as caught:
+        described(CODE, MANIFEST, json.dumps(said).encode(), file="p")
+    assert says in str(caught.value)
