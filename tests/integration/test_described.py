@@ -66,7 +66,7 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         await sent("harbour.sail", "crew is no JSON", crew="[ada]")
         await sent("harbour.fish", "Taken, in block 2. harbour answers 3.", nets="3")
         await sent("harbour.sail", "in block 3")
-        await sent("harbour.sail", "in block 4", to="south", name="", slow="true", depth=str(2**60 + 1), more="7")
+        await sent("harbour.sail", "in block 4", to="south", name="", slow="true", depth="-9", more="7")
         await sent("harbour.look", "in block 5", json='{"far": 1}')
         await sent("", "harbour answers pier.walk", other="pier.walk")
         await sent("agent.move", "in block 7", to="-8")
@@ -76,7 +76,7 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
     usual = {"to": "north", "name": "Ida", "slow": False, "crew": [], "depth": None, "load": {}, "more": "7"}
     assert [one["payload"] for one in map(json.loads, said.splitlines()) if one["kind"] == "harbour.sail"] == [
         usual,
-        usual | {"to": "south", "name": "", "slow": True, "depth": 2**60 + 1, "more": 7},
+        usual | {"to": "south", "name": "", "slow": True, "depth": -9, "more": 7},
     ]
 
 
@@ -99,10 +99,10 @@ async def test_a_shell_completes_kinds_fields_and_choices(tmp_path: Path, shell:
             env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path), "TERM": "vt100"},
         )
 
-        async def has_run() -> str:
+        async def has_run() -> str | None:
             with contextlib.suppress(BlockingIOError):
                 print(os.read(ours, 65536))
-            return typed.read_text() if typed.exists() else ""
+            return (typed.exists() and typed.read_text()) or None
 
         try:
             os.write(ours, b"source completion; echo ready > typed\n")
