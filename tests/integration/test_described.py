@@ -25,6 +25,8 @@ from tests.system_packages import provide
 
 __all__ = ["package", "project"]  # fixtures
 AGENTWORLD = (sys.executable, "-m", "agentworld_node")
+MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_node.cli import main; main()"
+PATIENT = "from agentworld_node.cli import completion; completion._SECONDS = 60"  # on a busy machine
 
 
 @contextlib.asynccontextmanager
@@ -84,7 +86,7 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
 async def test_a_shell_completes_kinds_fields_and_choices(tmp_path: Path, shell: str) -> None:
     if missing := provide({shell: shell}):
         pytest.skip(missing)
-    (tmp_path / "agentworld").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{MAIN}" "$@"\n')
+    (tmp_path / "agentworld").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{PATIENT}; {MAIN}" "$@"\n')
     (tmp_path / "agentworld").chmod(0o755)
     script = get_completion_script(prog_name="agentworld", complete_var="_AGENTWORLD_COMPLETE", shell=shell)
     (tmp_path / "completion").write_text(("autoload compinit; compinit -u -D\n" if shell == "zsh" else "") + script)
@@ -118,9 +120,6 @@ async def test_a_shell_completes_kinds_fields_and_choices(tmp_path: Path, shell:
             os.close(theirs)
     assert line.split()[4:] == ["harbour.fish", "nets=3", "harbour.sail", "to=south", "slow=true"]
     assert not (tmp_path / "sailed").exists()
-
-
-MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_node.cli import main; main()"
 
 
 @pytest.mark.parametrize("is_listening", [False, True])

@@ -17,7 +17,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.actions import PAYLOADS
 from agentworld_node.cli.app import DEFAULT_GATEWAY
 
-_SECONDS = 1.0
+_SECONDS = 2.0
 _WORD, _OTHERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
 """What a world says goes through the ``eval`` of a shell, so only plain characters are passed on."""
 

@@ -50,7 +50,8 @@ export function payloadInputs({ properties, required = [] }, example = {}) {
   }
   const fields = Object.entries(properties).map(([name, schema]) => {
     const isNeeded = required.includes(name);
-    const [made, given] = input(name, schema, isNeeded ? example[name] : schema.default, isNeeded);
+    const value = isNeeded && Object.hasOwn(example, name) ? example[name] : schema.default;
+    const [made, given] = input(name, schema, value, isNeeded);
     const limits = made.tagName === "INPUT" && (meaning(schema) || "text, or JSON");
     const hint = [schema.description, limits, !isNeeded && "optional"].filter(Boolean).join(" · ");
     return { name, given, label: el("label", {}, name, made, el("small", {}, hint)) };
