@@ -71,8 +71,15 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         await sent("harbour.sail", "in block 4", to="south", name="", slow="true", depth="-9", more="7")
         await sent("harbour.look", "in block 5", json='{"far": 1}')
         await sent("", "harbour answers pier.walk", other="pier.walk")
-        await sent("agent.move", "in block 7", to="-8")
-        await seen.shows("#agents li", "-8, 4")
+        await sent("agent.move", "in block 7", to="8")
+        await seen.shows("#agents li", "8, 4")
+        (key,) = tmp_path.glob("world/keys/*governance/g1.pem")
+        purse = str(ROOT / "examples/modules/typescript/purse.wasm")
+        steps = (("shadow", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
+        for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):
+            await asyncio.to_thread(run, *AGENTWORLD, *words, "--key", str(key), "-g", gateway)
+        await seen.shows("#kind", "purse.pay")
+        await sent("purse.pay", "there is nobody else of this name", to="eve", amount="1")
         assert not seen.problems
         said = await asyncio.to_thread(run, *AGENTWORLD, "events", "action.taken", "-o", "json", "-g", gateway)
     usual = {"to": "north", "name": "Ida", "slow": False, "crew": [], "depth": None, "load": {}, "more": "7"}

@@ -24,20 +24,19 @@ _WORD, _OTHERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
 
 def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
     """Returns the words that may come next, each with a sentence."""
-    schemas = asyncio.run(_schemas(context.params.get("gateway") or DEFAULT_GATEWAY))
-    words, cut = [*(context.params.get("words") or ())], ""
-    if "COMP_CWORD" in os.environ:  # bash makes three words of NAME=VALUE, and replaces only the last
-        if os.environ["COMP_WORDS"].split("\n")[int(os.environ["COMP_CWORD"]) :][:1] == ["="]:
-            words.append("=")
-        words = "\n".join(words).replace("\n=\n", "=").replace("\n=", "=").splitlines()
-        cut = words.pop() if words and words[-1].endswith("=") else ""
+    said, begun = context.params, incomplete
+    if "COMP_CWORD" in os.environ:  # bash cuts words at : and =, and replaces only the last part
+        parts = os.environ["COMP_WORDS"].split("\n")[: int(os.environ["COMP_CWORD"]) + 1]
+        *whole, begun = (word.strip("'\"") for word in re.sub(r"\n([:=])\n?", r"\1", "\n".join(parts)).split("\n"))
+        said = context.command.make_context("submit", whole[2:], resilient_parsing=True).params
+    schemas = asyncio.run(_schemas(said.get("gateway") or DEFAULT_GATEWAY))
+    words, cut = said.get("words") or (), begun.removesuffix(incomplete)
     at = max((at for at, word in enumerate(words) if word in schemas), default=None)
     found: list[tuple[str, str]] = []
-    if at is not None and all("=" in word for word in words[at + 1 :]) and not context.params.get("explain"):
+    if at is not None and all("=" in word for word in words[at + 1 :]) and not said.get("explain"):
         payload, given = schemas[words[at]], [word.partition("=")[0] for word in words[at + 1 :]]
         fields = {name: one for name, one in payload.get("properties", {}).items() if name not in given}
         found = [(f"{name}={one}", field_text(payload, name)) for name in fields for one in _values(fields[name])]
-    begun = cut + incomplete
     found = [(word.removeprefix(cut), says) for word, says in found if word.startswith(begun) and word != begun]
     if len(found) == 1 and found[0][0].endswith("="):
         found.append((f"{found[0][0]}...", found[0][1]))  # behind a word that is alone, a shell would put a space

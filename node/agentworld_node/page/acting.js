@@ -103,6 +103,7 @@ function form(fields, label, send) {
       says.className = "bad";
     }
     button.disabled = false;
+    says.scrollIntoView({ block: "nearest" });
   };
   return made;
 }
