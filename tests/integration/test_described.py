@@ -73,7 +73,7 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         await sent("", "harbour answers pier.walk", other="pier.walk")
         await sent("agent.move", "in block 7", to="8")
         await seen.shows("#agents li", "8, 4")
-        (key,) = tmp_path.glob("world/keys/*governance/g1.pem")
+        key = tmp_path / "world/keys/aurora-governance/g1.pem"
         purse = str(ROOT / "examples/modules/typescript/purse.wasm")
         steps = (("shadow", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
         for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):

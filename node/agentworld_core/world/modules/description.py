@@ -64,7 +64,7 @@ def _check_field(value: Value, field: str) -> None:
         raise InvalidField(f"must be {meaning(schema)}", field=f"{field}.default", value=schema["default"])
 
 
-def _take(value: Value, field: str, words: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+def _take(value: Value, field: str, words: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a map that has no other keys than these, each with what its schema says."""
     if not isinstance(value, dict):
         raise InvalidField("must be an object", field=field, value=value)
