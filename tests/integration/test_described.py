@@ -78,7 +78,8 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         steps = (("shadow", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
         for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):
             await asyncio.to_thread(run, *AGENTWORLD, *words, "--key", str(key), "-g", gateway)
-        await seen.shows("#kind", "purse.pay")
+        has_it = "document.querySelector('#kind').textContent.includes('purse.pay')"
+        await until(lambda: seen.run(has_it), "the form has the new action")
         await sent("purse.pay", "there is nobody else of this name", to="eve", amount="1")
         assert not seen.problems
         said = await asyncio.to_thread(run, *AGENTWORLD, "events", "action.taken", "-o", "json", "-g", gateway)

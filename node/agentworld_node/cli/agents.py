@@ -154,7 +154,7 @@ async def _as_described(
 
     What may be a repetition is sent in any case: it may have been taken, by earlier rules.
     """
-    description = await client.known_description()
+    description = await client.known_description() if any(kind not in PAYLOADS for kind, _ in wanted) else None
     schemas = actions_of(description) if description else PAYLOADS
     for kind, payload in wanted:
         fields: Any = schemas.get(kind, {}).get("properties", {})
