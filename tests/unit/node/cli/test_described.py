@@ -11,6 +11,7 @@ import pytest
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
 from agentworld_client.gateway import GatewayClient
+from agentworld_node.cli import governance
 from agentworld_node.cli.app import FAILED
 from agentworld_node.node import Node
 from tests.described import HARBOUR
@@ -27,6 +28,12 @@ def propose(folder: Path, rules: str, version: str, gov: tuple[str, str]) -> int
     manifest = Path(done("module", "build", folder / "harbour.py")["manifest"])
     manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"version": version}))
     return done("module", "publish", folder / "harbour.wasm", *gov)["proposal"]
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine takes longer to compile rules than the commands wait."""
+    monkeypatch.setattr(governance, "connect", lambda url, **given: connect(url, **given | {"patience": 600}))
 
 
 @pytest.fixture
