@@ -21,6 +21,7 @@ from mcp.types import CallToolResult, ListToolsResult, TextContent, Tool, ToolAn
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.clock import monotonic_ms
+from agentworld_client.description import actions_of
 from agentworld_client.errors import ActionNotTaken, OutcomeUnknown
 from agentworld_client.living import Player, Watch, quoted
 from agentworld_client.records import Record, is_record
@@ -53,7 +54,7 @@ def _takes(about: str, needed: int = 0, **fields: Any) -> dict[str, Any]:
 
 def tools_of(watch: Watch) -> dict[str, tuple[str, dict[str, Any]]]:
     """Returns the tools by their names, each with its kind of action, or none, and the schema of what it takes."""
-    modules, kernel = watch.description["modules"], watch.description["actions"]
+    modules, kinds = watch.description["modules"], actions_of(watch.description)
     seconds = {"type": "integer", "minimum": 1, "maximum": 45, "default": 20}
     table = {**_TEXT, "enum": [*watch.tables(), *modules]}
     own = {
@@ -62,9 +63,6 @@ def tools_of(watch: Watch) -> dict[str, tuple[str, dict[str, Any]]]:
         "read": _takes("Read some rows of a table, by their keys.", 1, table=table, begins=_TEXT, after=_TEXT),
         "speak": _takes("Say something to another agent.", 2, to={**_TEXT, "description": "its id"}, text=_TEXT),
     }
-    kinds = dict(kernel)
-    for module in modules.values():
-        kinds |= {kind: one for kind, one in module["actions"].items() if kind not in kinds or "properties" in one}
     if patterns := [kind for kind in kinds if kind.endswith("*")]:
         about = f"Do an action that has no tool, of the kinds {', '.join(patterns)}."
         own["act"] = _takes(about, 1, kind=_TEXT, payload={"type": "object"})

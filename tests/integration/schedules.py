@@ -258,7 +258,8 @@ class History:
             signatures=(),
         )
         segment, snapshots = self.rng.choice((1, 3, 50)), self.rng.choice((1, 2))
-        parameters = Parameters(0, 64, 64 * 1024, segment, snapshots, leaseless=False, rules=RULES)
+        rules = 1 if self.seed % (2 * FLOOD_EVERY) == FLOOD_EVERY else RULES  # by which a full mailbox refuses
+        parameters = Parameters(0, 64, 64 * 1024, segment, snapshots, leaseless=False, rules=rules)
         directory = add_signature(directory, signer("gov"))
         return add_signature(Genesis(WORLD, 1000, parameters, directory, ()), signer("gov"))
 
