@@ -38,6 +38,9 @@ EVERYBODY = 1_000_000
 
 _SWITCHED = ("module.activated", "module.deactivated", "module.rolled_back")
 _UNTOLD = (*UNTOLD, RULE_DECIDED)
+_LIKE_QUOTES = ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
+_UNSEEN = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT", "PATTERN BLANK")
+"""Words in the names of characters that are printable for Python, and show nothing."""
 
 
 def quoted(value: Any, room: int = LINE, first: str = "") -> str:
@@ -67,10 +70,8 @@ def _escaped(letter: str) -> str:
     if letter.isascii():
         return r"\u003c" if letter == "<" else r"\u007f" if letter == "\x7f" else json.dumps(letter)[1:-1]
     name = unicodedata.name(letter, "")
-    is_like_quote = any(
-        word in name for word in ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
-    )
-    return letter if letter.isprintable() and not is_like_quote else json.dumps(letter)[1:-1]
+    deceives = any(word in name for word in (*_LIKE_QUOTES, *_UNSEEN))
+    return letter if letter.isprintable() and not deceives else json.dumps(letter)[1:-1]
 
 
 def told(event: Event) -> str:

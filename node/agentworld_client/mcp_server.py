@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import json
 import logging
 import socket
 import threading
@@ -17,7 +18,7 @@ import uvicorn
 from mcp.server.lowlevel import NotificationOptions, Server
 from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
-from mcp.types import CallToolResult, ListToolsResult, TextContent, Tool, ToolAnnotations
+from mcp.types import INVALID_REQUEST, CallToolResult, ListToolsResult, TextContent, Tool, ToolAnnotations
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.clock import monotonic_ms
@@ -184,6 +185,7 @@ class WorldServer(Server[Any]):
         if tool not in self._tools:
             raise ActionNotTaken("unsupported", f"there is no tool {tool}; there are {', '.join(self._tools)}")
         kind, schema = self._tools[tool]
+        given = json.loads(json.dumps(given), parse_float=_number)
         if not kind and (why := refusal(tool, schema, given)):  # actions are checked as those of all agents
             raise ActionNotTaken("invalid_field", why)
         if tool in _SENSES:
@@ -212,9 +214,11 @@ class WorldServer(Server[Any]):
             if self._agent_of(dict(scope["headers"]).get(b"authorization", b"").decode("latin-1")):
                 await app(scope, receive, send)
                 return
-            await send({"type": "http.response.start", "status": 401, "headers": [(b"www-authenticate", b"Bearer")]})
-            says = b"send the header `Authorization: Bearer TOKEN`, with a token that `agentworld mcp` has printed\n"
-            await send({"type": "http.response.body", "body": says})
+            headers = [(b"www-authenticate", b"Bearer"), (b"content-type", b"application/json")]
+            await send({"type": "http.response.start", "status": 401, "headers": headers})
+            says = "send the header `Authorization: Bearer TOKEN`, with a token that `agentworld mcp` has printed"
+            error = {"jsonrpc": "2.0", "id": None, "error": {"code": INVALID_REQUEST, "message": says}}
+            await send({"type": "http.response.body", "body": json.dumps(error).encode()})  # clients show no other text
 
         # A client that uses a connection just when it is closed loses its call, so they stay for long.
         config = uvicorn.Config(guarded, log_config=None, lifespan="off", ws="none", timeout_keep_alive=620)
@@ -235,6 +239,12 @@ class WorldServer(Server[Any]):
 class _Http(uvicorn.Server):
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
         return nullcontext()  # they are for the program, which has records to seal
+
+
+def _number(text: str) -> float:
+    """Returns 3 for 3.0, which JSON Schema counts as an integer; beyond 2^53 digits may have been lost."""
+    number = float(text)
+    return int(number) if number.is_integer() and abs(number) < 2**53 else number
 
 
 def _says(text: str, *, is_error: bool) -> CallToolResult:

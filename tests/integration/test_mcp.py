@@ -155,6 +155,10 @@ async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
             ]:
                 async with http.post(served["url"], json={}, headers=headers) as answer:
                     assert answer.status == status
+            with pytest.raises(ExceptionGroup) as stranger:
+                async with on_http({**served, "tokens": {"ada": "ada.wrong"}}, "ada"):
+                    pass
+            assert stranger.group_contains(Exception, match="a token that `agentworld mcp` has printed")
             taken = await run_cli("mcp", "-a", "ada", "--http", served["url"].split(":")[2].removesuffix("/mcp"))
             assert (taken.returncode, "use 0 for a free port" in taken.stderr) == (1, True)
             async with on_http(served, "ada") as ada, on_http(served, "bob") as bob:

@@ -97,6 +97,12 @@ async def test_what_is_wrong_is_an_answer_and_does_not_come_into_the_ledger(tool
     assert world.height == 1
 
 
+async def test_a_whole_number_may_be_written_with_a_point_as_json_schema_allows():
+    async with playing(World()) as call:
+        assert (await call("agent_move", to=[3.0, -4.0])).endswith('"ada" moved to [3, -4]')
+        assert "float" in await call("object_create", object_id="star", data=1e17), "which has lost digits"
+
+
 async def test_kinds_that_end_with_a_star_have_one_tool_and_no_two_tools_have_one_name(tmp_path):
     rules = "from agentworld import on\n" + "".join(
         f'@on("{kind}")\ndef rule{number}(state, action):\n    return {number}\n'
@@ -124,6 +130,11 @@ def test_whatever_agents_write_stays_in_quotes_on_one_short_line(value):
     assert len(text) < 600
     if "…" not in text and "more" not in text:
         assert json.loads(text) == value
+
+
+@pytest.mark.parametrize("letter", "\u034f\u115f\u17b4\u180b\u2800\u3164\ufe0f\uffa0\U000e0100")
+def test_characters_that_nobody_sees_are_written_out_though_python_calls_them_printable(letter):
+    assert quoted(f"a{letter}") == json.dumps(f"a{letter}")
 
 
 async def test_words_of_others_are_quoted_wherever_they_come_from():
