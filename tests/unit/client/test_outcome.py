@@ -93,6 +93,15 @@ def test_the_command_shows_it_for_two_futures(tmp_path: Path) -> None:
     assert json.loads(compared(tmp_path, *futures, "--rows", "0", "-o", "json").stdout)["outcome"] is None
 
 
+def test_what_agents_write_makes_no_line_of_its_own(tmp_path: Path) -> None:
+    world = World()
+    world.agent("ada").act("object.create", object_id="sign", data={"a\nb": ""})
+    future = world.fork("other")
+    future.agent("ada").act("object.update", object_id="sign", data={"a\nb": "x\nheight  9  9"})
+    last = compared(tmp_path, world, future).stdout.splitlines()[-1]
+    assert " ".join(last.split()) == r"sign data.a\nb x\nheight 9 9"
+
+
 def test_futures_that_have_come_to_the_same_are_said_to(tmp_path: Path) -> None:
     world = World()
     world.agent("ada")
