@@ -301,6 +301,10 @@ main()
         result = invoke("follow", "--from", 1, "--count", 1, "--agent", "ada", "--kind", "agent.m*", "-o", "json")
         assert [event["kind"] for event in lines(result)[0]["events"]] == ["agent.moved"]
 
+    def test_nobody_waits_for_an_agent_that_there_cannot_be(self, node: Node) -> None:
+        result = invoke("follow", "--agent", "Ada", "--no-follow")
+        assert (result.exit_code, "--agent: is not an id (got 'Ada'); use" in result.stderr) == (1, True)
+
     def test_the_past_can_be_read_to_its_end(self, node: Node, ada: tuple[str, ...]) -> None:
         assert "no block has been committed yet" in invoke("follow", "--no-follow").stderr
         for words in (("agent.register", '{"position": [0, 0]}'), ("agent.move", '{"to": [1, 1]}')):
