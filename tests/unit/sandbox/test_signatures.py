@@ -212,6 +212,8 @@ def test_a_test_and_a_world_take_the_same(lake, described, payload):
         ("nets: int | str", "nets: no payload has a int | str"),
         ("nets: Annotated[int, range(9, 1)]", "nets: range(9, 1) is no limit for it"),
         ("nets: Annotated[bool, range(9)]", "nets: range(9) is no limit for it"),
+        ("nets: Annotated[int, (1, 10)]", "nets: (1, 10) is neither a range nor a sentence"),
+        ("nets: Annotated[int, 1, 10]", "nets: 1 is neither a range nor a sentence"),
         ("nets: Annotated[int, range(MOST)]", "nets: len([]) must be written out"),
         ("nets: Annotated[int, range(1, 11)] = 50", "the default of nets must be a whole number from 1 to 10, not 50"),
         ("nets: int = f()", "nets: f() must be written out"),
@@ -229,6 +231,12 @@ def test_a_mistake_in_a_signature_is_refused_with_line_and_remedy(field, says):
         build_script("lake.py", RULE.format(field).encode())
     assert str(caught.value).startswith(f'File "lake.py", line 5: {says}')
     assert caught.value.remedy
+
+
+@pytest.mark.parametrize("fields", ["nets: int", "nets: Literal[1, 2], boat: str"])
+def test_a_field_in_the_place_of_the_action_is_refused(fields):
+    with pytest.raises(InvalidField, match=r"line 5: nets stands where the action is given; write \w+\(state, action, "):
+        build_script("lake.py", RULE.replace("action, ", "").format(fields).encode())
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,11 @@ class Signatures:
         plain = [*takes.posonlyargs, *takes.args]
         defaults = dict(zip([one.arg for one in reversed(plain)], reversed(takes.defaults), strict=False))
         defaults |= {one.arg: value for one, value in zip(takes.kwonlyargs, takes.kw_defaults, strict=True) if value}
+        for one in plain[1:_GIVEN]:
+            schema = self.schema(one.annotation) if one.annotation else {}
+            if "enum" in schema or schema.get("type", "object") != "object":
+                remedy = f"write {rule.name}(state, action, {one.arg}: …)"
+                raise refused(self._name, one.lineno, f"{one.arg} stands where the action is given", remedy)
         fields = [*plain[_GIVEN:], *takes.kwonlyargs]
         has_types = any(one.annotation for one in fields)
         for one in fields:
@@ -131,7 +136,9 @@ class Signatures:
     def _limit(self, said: ast.expr, schema: dict[str, Any]) -> dict[str, Any]:
         """Returns what a part of ``Annotated`` adds: a range, or the sentence that says what the field is for."""
         if not isinstance(said, ast.Call) or ast.unparse(said.func) != "range":
-            return {"description": str(self._value(said))}
+            if not isinstance(about := self._value(said), str):
+                raise ValueError(f"{ast.unparse(said)} is neither a range nor a sentence")
+            return {"description": about}
         limits = range(*map(self._value, said.args))
         name = schema.get("type")
         kind = name[0] if isinstance(name, list) else name
