@@ -19,6 +19,7 @@ import typer
 from rich.text import Text
 
 from agentworld_client.agent import ConnectedAgent
+from agentworld_client.description import actions_of, described_by, example
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
@@ -338,8 +339,8 @@ class _Workshop:
         if kept is not None and kept.state != initial_state(module.code):
             console.print(f"{module_id} goes on with the state that it has; --fresh begins again", style="dim")
         source.start = start
-        if is_first and (example := _example(module)):
-            console.print(f"try it: {typed('submit', *example, gateway=self._gateway)}", markup=False)
+        if is_first and (first := _example(module)):
+            console.print(f"try it: {typed('submit', *first, gateway=self._gateway)}", markup=False)
 
     async def _enact(self, module: ModuleFile) -> tuple[str, int | None]:
         """Returns the version that is in force now, and since which height unless it was before."""
@@ -361,9 +362,10 @@ def _example(module: ModuleFile) -> tuple[str, str] | None:
     """Returns an action that a module is called for, as kind and payload."""
     found = example_of(module.script)
     if found is None:
-        subscriptions = parse_manifest(module.manifest).subscriptions
+        manifest = parse_manifest(module.manifest)
+        subscriptions, schemas = manifest.subscriptions, actions_of(described_by([(manifest, module.code)]))
         kinds = [kind for item in subscriptions if item.stage != POST_EVENT for kind in item.kinds if "*" not in kind]
-        found = (kinds[0], {}) if kinds else None
+        found = (kinds[0], example(schemas.get(kinds[0], {}))) if kinds else None
     return None if found is None else (found[0], EXAMPLES.get(found[0]) or json.dumps(found[1]))
 
 

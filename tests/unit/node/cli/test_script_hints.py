@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+from agentworld_node.cli.developing import _example
+from agentworld_node.cli.module_files import read_module
 from agentworld_node.cli.script_hints import example_of, start_of
 
 LAKE = """
@@ -43,3 +47,8 @@ def test_a_long_script_has_hints_too_and_one_at_the_limit_of_the_parser_none() -
     assert start_of(long) != start_of(long.replace("1+1", "1+2", 1))
     assert example_of(long) == example_of(LAKE)
     assert (start_of(LAKE + "+" * 50_000 + "1"), example_of(LAKE + "+" * 50_000 + "1")) == ("", None)
+
+
+def test_the_action_to_try_of_a_compiled_module_fits_its_description() -> None:
+    purse = read_module(Path(__file__).parents[4] / "examples" / "modules" / "typescript" / "purse.wasm")
+    assert _example(purse) == ("purse.pay", '{"to": "text", "amount": 1}')
