@@ -235,7 +235,9 @@ def test_a_mistake_in_a_signature_is_refused_with_line_and_remedy(field, says):
 
 @pytest.mark.parametrize("fields", ["nets: int", "nets: Literal[1, 2], boat: str"])
 def test_a_field_in_the_place_of_the_action_is_refused(fields):
-    with pytest.raises(InvalidField, match=r"line 5: nets stands where the action is given; write \w+\(state, action, "):
+    with pytest.raises(
+        InvalidField, match=r"line 5: nets stands where the action is given; write \w+\(state, action, "
+    ):
         build_script("lake.py", RULE.replace("action, ", "").format(fields).encode())
 
 
