@@ -45,7 +45,7 @@ from agentworld_node.cli.world_view import print_world
 from agentworld_node.input_files import read_file, source_name, typed_text
 from agentworld_node.local.state import WorldState
 
-_JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)|true|false|null', re.DOTALL)
+_JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null', re.DOTALL)
 
 
 @command(app)

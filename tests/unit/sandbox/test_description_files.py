@@ -77,6 +77,7 @@ def test_kinds_of_a_family_can_be_described_but_not_those_of_governance():
         ({"actions": {"purse.py": {}}}, "its manifest names purse.pay, purse.richest"),
         ({"actions": {"purse.pay": {"required": ["to"]}}}, "p.actions.purse.pay.required: is none of the properties"),
         (pay("string"), "p.actions.purse.pay.properties.to: must be an object"),
+        (pay({"type": "integer", "minimum": 3, "maximum": 2}), "to.maximum: must be at least 3"),
         (pay({"type": "number"}), "to.type: no payload has this type"),
         (pay({"type": ["string", "integer"]}), "to.type: no payload has this type"),
         (pay({"type": "string", "maximum": 3}), "to.maximum: is not known here; use type, description, default, enum"),

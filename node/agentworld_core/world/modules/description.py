@@ -57,6 +57,10 @@ def _check_field(value: Value, field: str) -> None:
         remedy = f'use {", ".join(TYPES)}, or such as ["string", "null"]'
         raise InvalidField("no payload has this type", field=f"{field}.type", value=value["type"], remedy=remedy)
     schema = _take(value, field, words)
+    least, most = TYPES[name][2:4] if isinstance(name, str) and name in TYPES else ("", "")
+    if least in schema and most in schema and schema[least] > schema[most]:
+        says = f"must be at least {schema[least]}"
+        raise InvalidField(says, field=f"{field}.{most}", value=schema[most])
     for inner in _INNER.values():
         if inner in schema:
             _check_field(schema[inner], f"{field}.{inner}")

@@ -53,7 +53,8 @@ def test_submit_takes_fields_and_sends_nothing_when_a_module_would_refuse_one(
     height = harbour.ledger.chain.height
     for words, says in (
         (("harbour.look", "harbour.fish", '{"nets": 50}'), "nets must be a whole number from 1 to 10, not 50; nothing"),
-        (("harbour.fish", "nets=1.5"), "not '1.5'"),
+        (("harbour.fish", "nets=1.5"), "1.5"),
+        (("harbour.look", "b=1.5"), "1.5"),
         (("harbour.fish", "nets=1", "nets=2"), "nets: is given twice"),
         (("nets=1",), "nets: has no kind before it"),
         (("harbour.sail", "to=north", "crew=[ada]"), "put the whole value in single quotes"),
