@@ -46,6 +46,7 @@ BENCHMARKS: dict[str, Benchmark] = {
     "lease": lease.cases,
     "consensus": consensus.cases,
     "costs": costs.cases,
+    "replay": costs.replays,
     "transfer": transfer.cases,
     "gossip": gossip.cases,
     "joining": joining.cases,

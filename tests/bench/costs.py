@@ -39,18 +39,18 @@ _numbers = itertools.count()
 
 
 def cases(setting: Setting) -> Iterator[Case]:
-    """Yields the costs of nodes that run, of their start, of a replay, and of two commands."""
+    """Yields the costs of nodes that run, of their start, and of two commands."""
     yield from _commits(setting)
     yield from _latencies(setting)
     yield from _starts(setting)
-    yield from _replays(setting)
     with _world(setting, count=1) as world:
         key = str(setting.folder / "key.pem")
         for words in (["keys", "generate", "--force", key], ["head", "--gateway", world.urls[0]]):
             yield _at_most(0.3, f"processor time of `agentworld {words[0]}`", lambda words=words: _command(words))  # type: ignore[misc]
 
 
-def _replays(setting: Setting) -> Iterator[Case]:
+def replays(setting: Setting) -> Iterator[Case]:
+    """Yields what it costs to execute an action again, without rules and with."""
     count, script = setting.size(REPLAYED, 4), setting.folder / "town.py"
     script.write_text(RULES, encoding="utf-8")
     genesis = make_genesis((VALIDATOR,), NEW_WORLD, modules=[read_module(script)])
@@ -81,7 +81,8 @@ def _replay(limit: float, what: str, chain: ChainState, actions: Sequence[Action
             lambda: [replay_bundle(chain, one, verified=bool).block for one in bundles], items=REPEATS * len(actions)
         )
 
-    return _at_most(limit, f"replay of {what}, {len(actions)} in a block, beside its signature", replay)
+    case = _at_most(limit, f"{what}, {len(actions)} in a block, beside its signature", replay)
+    return dataclasses.replace(case, id="replay")
 
 
 def _commits(setting: Setting) -> Iterator[Case]:
