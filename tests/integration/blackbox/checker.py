@@ -114,6 +114,13 @@ def _order(history: History) -> Iterator[Violation]:
             yield Violation("ORDER", f"{ack.action_id} is in {ack.height}, sent after {highest[before - 1]} was seen")
 
 
+def late_ones(signed: Sequence[str], places: Mapping[str, int]) -> list[str]:
+    """Returns those of an agent's actions that stand in the ledger behind any that it has signed later."""
+    found = [one for one in signed if one in places]
+    earliest = list(itertools.accumulate([places[one] for one in reversed(found)], min))[::-1]
+    return [one for one, first in zip(found, earliest, strict=True) if first < places[one]]
+
+
 def _overtaken(history: History, ledger: Sequence[Block]) -> Iterator[Violation]:
     places = {action_id: place for place, action_id in enumerate(one for block in ledger for one in block.actions)}
     for agent, signed in history.signed.items():

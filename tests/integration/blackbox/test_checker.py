@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.integration.blackbox.checker import CHECKS, FEW, judge, recovery
+from tests.integration.blackbox.checker import CHECKS, FEW, judge, late_ones, recovery
 from tests.integration.blackbox.history import Acknowledged, Block, History, Read, Trouble, Usage
 
 NODES = ("v0", "v1", "v2", "v3")
@@ -298,3 +298,8 @@ def test_many_violations_of_one_kind_are_named_a_few_times() -> None:
     for height in range(1, HEIGHT + 1):
         everywhere(history, height, actions=())
     assert len(judge(history, patience=PATIENCE)) == FEW
+
+
+def test_receipts_are_asked_for_all_of_several_actions_that_come_late_together() -> None:
+    places = {"first": 0, "fourth": 1, "second": 2, "third": 3, "fifth": 4}
+    assert late_ones(["first", "second", "lost", "third", "fourth", "fifth"], places) == ["second", "third"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-import itertools
 import json
 import re
 import time
@@ -20,6 +19,7 @@ from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.world.state import NONCES_GROW, ROWS
 from agentworld_sandbox.scripts import build_script
 from tests.clock import clock
+from tests.integration.blackbox.checker import late_ones
 from tests.integration.blackbox.clients import Clients
 from tests.integration.blackbox.history import Block, History
 from tests.integration.blackbox.machines import Machine, build_clock, open_network
@@ -215,9 +215,7 @@ class Running:
         places = {one: place for place, one in enumerate(one for block in ledger for one in block.actions)}
         async with next(iter(self.cluster.nodes.values())).client(patience=30) as client:
             for signed in self.history.signed.values():
-                found = [one for one in signed if one in places]
-                late = [one for one, after in itertools.pairwise(found) if places[after] < places[one]]
-                refused = {one for one in late if not (await client.receipt(one)).get("ok")}
+                refused = {one for one in late_ones(signed, places) if not (await client.receipt(one)).get("ok")}
                 signed[:] = [one for one in signed if one not in refused]
 
     async def _is_still(self) -> bool:
