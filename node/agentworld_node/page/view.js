@@ -1,0 +1,39 @@
+// What the page shows of which moment. Controls change it, and then have it drawn.
+
+import { $ } from "./dom.js";
+
+const DRAWN_MS = 250;
+
+export const view = {
+  live: null, // the newest scene, which the stream changes
+  past: null, // the one that is shown instead
+  other: null, // the one that this is compared with
+  chosen: {}, // {agent}, {module}, {object}, {entry}, {row} or {acting: true}
+  me: null,
+  mayAct: true,
+  described: null, // what can be done now
+  validators: [],
+  buckets: [], // what happened in each span of the slider
+};
+
+export const scene = () => view.past ?? view.live;
+
+export function notify(text) {
+  $("notice").textContent = text;
+  $("notice").hidden = !text;
+}
+
+const painters = [];
+let waiting = 0;
+
+/** Has a function called with the scene whenever the page is drawn. */
+export const onDraw = (painter) => painters.push(painter);
+
+export function draw() {
+  clearTimeout(waiting);
+  waiting = 0;
+  if (scene()) for (const painter of painters) painter(scene());
+}
+
+/** Draws soon: lists are drawn at most four times a second. */
+export const later = () => (waiting ||= setTimeout(draw, DRAWN_MS));
