@@ -40,9 +40,9 @@ unexport PYTHONDONTWRITEBYTECODE
 
 ##@ Try it
 .PHONY: demo
-demo: ## A world on this machine to look at in a browser; then verify it and rotate a key
+demo: ## A town that lives on this machine until you end it, to look at and play in a browser
 	@hack/setup $(DEMO_LOCK) $(DEMO_VENV)
-	@PATH="$(abspath $(DEMO_VENV))/bin:$$PATH" VENV="$(abspath $(DEMO_VENV))" hack/demo.sh
+	@$(DEMO_VENV)/bin/python hack/demo.py build/demo
 
 .PHONY: demo-cluster
 demo-cluster: ## A world on Kubernetes: act, verify, rotate and revoke keys; CLUSTER=current uses the cluster of your KUBECONFIG

@@ -1,0 +1,85 @@
+"""Forty people with names and faces, who live in the town until Ctrl-C: ``python folk.py``."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable
+from typing import Any
+
+from people import NEW, habit
+
+from agentworld_client.agent import ConnectedAgent, connect
+from agentworld_client.errors import ActionNotTaken
+from agentworld_client.submit import submit_all
+
+NAMES = """
+    alma ben cleo dan elsa finn gil hana ivo jana kai lea max nora otto pia quin rita sam tess
+    udo vera wim xena yuri zoe arne bea carl dora emil fay gus hedi ines joel kim luis mia nils
+""".split()  # noqa: SIM905 - as a list they would take forty lines
+FACES = "🐻🦊🐸🐼🐯🐰🐨🦉🐷🐵🦁🐧🐱"
+COLORS = ["tomato", "steelblue", "orchid", "teal", "darkorange", "slateblue", "olivedrab"]
+NEWS = ["I saw a bear", "wool will be dear", "there will be a feast", "Rex stole a loaf", "rain is coming"]
+SIDE = 60
+DICE = random.Random()
+
+
+def somewhere() -> list[int]:
+    """Returns a place in the town."""
+    return [DICE.randrange(SIDE), DICE.randrange(SIDE)]
+
+
+def wish(one: dict[str, Any], place: list[int], goal: list[int]) -> tuple[str, dict[str, Any]]:
+    """Returns what somebody does next: a step on the way, or what is their habit, which may give them another goal."""
+    if place != goal:
+        return "agent.move", {"to": [at + max(-3, min(3, to - at)) for at, to in zip(place, goal, strict=True)]}
+    if DICE.randrange(100) == 0:
+        return "town.tell", {"news": DICE.choice(NEWS)}
+    kind, fields = habit(one, DICE, SIDE)
+    if kind == "agent.move":
+        goal[:] = fields["to"]
+        return wish(one, place, goal)
+    return kind, fields
+
+
+async def answer(one: ConnectedAgent) -> None:
+    """Tells whoever writes what one has heard. A language model could answer here."""
+    async for message in one.inbox():
+        heard = (await one.client.rows("town", "people", one.id)).get(one.id, NEW)["news"]
+        with contextlib.suppress(ActionNotTaken):  # who wrote may have left
+            await one.act("message.send", to=message.sender, body=f"They say: {heard}" if heard else "Good day!")
+
+
+async def arrive(one: ConnectedAgent, number: int) -> None:
+    """Brings somebody into the town and gives them a face, unless they have been here before."""
+    await one.register(*somewhere())
+    if await one.client.value(f"object/{one.id}") is None:
+        look = {"icon": FACES[number % len(FACES)], "color": COLORS[number % len(COLORS)]}
+        await one.act("object.create", object_id=one.id, data=look)
+
+
+async def live(folk: list[ConnectedAgent]) -> None:
+    """Lets half of the people act at each beat of the world: they rest while it is paused, and hurry with it."""
+    client, goals = folk[0].client, {one.id: somewhere() for one in folk}
+    while True:
+        async with contextlib.aclosing(folk[0].events(kind="step.beat")) as beats:
+            await anext(beats)
+        have = await client.rows("town", "people")
+        places = {entry["key"]: entry["value"]["position"] for entry in await client.state_entries("agent/")}
+        here = [one for one in folk if f"agent/{one.id}" in places and DICE.randrange(2)]
+        wishes = [one.agent.act(*wish(have.get(one.id, NEW), places[f"agent/{one.id}"], goals[one.id])) for one in here]
+        await submit_all(client, wishes, wait=True)
+
+
+async def main(connect: Callable[..., Any] = connect) -> None:
+    """Lets all arrive, live and answer."""
+    async with connect(agents=NAMES) as folk:
+        await asyncio.gather(*(arrive(one, number) for number, one in enumerate(folk)))
+        print(f"{len(folk)} people live in the town", flush=True)
+        await asyncio.gather(live(folk), *map(answer, folk))
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(KeyboardInterrupt):
+        asyncio.run(main())
