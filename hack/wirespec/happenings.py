@@ -28,8 +28,9 @@ from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, Gov
 from wirespec.samples import genesis
 
 EVENTS = {
-    "agent.registered": "Its id belongs to this key for ever.",
+    "agent.registered": "Its id belongs to this key for ever. That of a [helper](rules.md#helpers) has `helper`.",
     "agent.moved": "",
+    "agent.left": "It has [left](agents.md#leaving). Where rules have removed it, there are `module_id` and `reason`.",
     "object.created": "",
     "object.updated": "",
     "message.sent": "It waits in the mailbox of `to`, under `sequence`. Of more than 256 the oldest is gone.",
@@ -38,7 +39,8 @@ EVENTS = {
     "action.taken": "Only modules know this kind.",
     "action.overridden": "A module has replaced the action.",
     "step.started": "A block begins. `time_ms` never goes back.",
-    "step.rules_changed": "From the next block on other [rules](modules.md#rules-of-a-world) count.",
+    "step.rules_changed": "From the next block on other [rules](modules.md#rules-of-a-world) count. Agents with a "
+    "key of `governance` are helpers.",
     "step.beat": "Time has [passed](modules.md#time). The next beat comes when `due_ms` is over.",
     "nonces.used": "Agent, key id and nonce of each action in the block.",
     "directory.scheduled": "New members or keys, in force from `effective_height` on.",
@@ -165,6 +167,8 @@ def _agents(do: Any) -> None:
     do("ada", "message.send", to="bob", body="hello")
     do("bob", "mailbox.clear", up_to=1)
     do("bob", "object.update", object_id="lamp", data={"lit": False})
+    do("eve", "agent.register", position=[0, 0])
+    do("eve", "agent.leave")
 
 
 def _modules(world: GovernedWorld, do: Any) -> None:

@@ -148,7 +148,7 @@ def _difference(
 
 def _outcome(output: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
     state = None if "refuse" in output else output.get("new_state", given["state"])
-    others = {name: output.get(name) for name in ("result", "emits", "rows")}
+    others = {name: output.get(name) for name in ("result", "emits", "rows", "remove")}
     return {"refusal": output.get("refuse"), "state": state, **others}
 
 

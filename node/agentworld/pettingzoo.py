@@ -75,12 +75,16 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         self.world = World(self._modules, seed=f"{self._seed}/{self._episode}")
         self.agents, self._round = list(self.possible_agents), 0
         self._actors = dict(zip(self.agents, self.world.agents(self.agents), strict=True))
-        return {name: self.observe(name) for name in self.agents}, {name: {} for name in self.agents}
+        self._seen = {name: self.observe(name) for name in self.agents}
+        return self._seen, {name: {} for name in self.agents}
 
     def step(
         self, actions: Mapping[str, Any]
     ) -> tuple[dict[str, Any], dict[str, float], dict[str, bool], dict[str, bool], dict[str, dict[str, Any]]]:
-        """Lets the agents act in one block; the info of each has its receipt, which says why it was refused."""
+        """Lets the agents act in one block; the info of each has its receipt, which says why it was refused.
+
+        Who has left the world or was removed is terminated, with what it observed last.
+        """
         names, before = self.agents, self.world.height
         meant = {name: found for name in names if (found := self.action(name, actions[name])) is not None}
         receipts = self.world.step(
@@ -90,9 +94,9 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         for name, receipt in zip(meant, receipts, strict=True):
             infos[name]["receipt"] = receipt
         rewards = dict.fromkeys(names, 0.0) | dict(self.rewards(self.world.events(start=before + 1)))
-        observations = {name: self.observe(name) for name in names}
+        left = {name: self.world.value(f"agent/{name}") is None for name in names}
+        observations = self._seen = {name: self._seen[name] if left[name] else self.observe(name) for name in names}
         self._round += 1
         is_over = self._round >= self._rounds
-        if is_over:
-            self.agents = []
-        return observations, rewards, dict.fromkeys(names, False), dict.fromkeys(names, is_over), infos
+        self.agents = [] if is_over else [name for name in names if not left[name]]
+        return observations, rewards, left, dict.fromkeys(names, is_over), infos

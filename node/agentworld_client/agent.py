@@ -22,8 +22,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.world.actions import AGENT_REGISTER, MAILBOX_CLEAR
+from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR
 from agentworld_core.world.events import MESSAGE_SENT
+from agentworld_core.world.modules.apply import AGENT_LEFT
 from agentworld_core.world.state import AgentCount, AgentRecord, newcomers
 
 DEFAULT_GATEWAY = "http://127.0.0.1:8080"
@@ -53,18 +54,24 @@ class ConnectedAgent:
         In the middle of the world it begins beside those who are there.
         """
         record = await self.client.value(AgentRecord.key(self.id).decode())
+        is_taken = isinstance(record, dict) and record["public_key"] != self.agent.signer.public_key
         if record is None:
             count = await self.client.value(AgentCount.key().decode()) if x == y == 0 else None
             place = next(newcomers(None if count is None else AgentCount.from_value(count), x, y))
             try:
                 await self.act(AGENT_REGISTER, position=[*place])
             except ActionNotTaken as refused:
-                if refused.code != "already_exists":
+                if refused.code == "already_exists":
+                    await self.register()
+                elif not (is_taken := refused.code == "unauthorized"):  # also by one who has left
                     raise
-                await self.register()
-        elif isinstance(record, dict) and record["public_key"] != self.agent.signer.public_key:
+        if is_taken:
             remedy = "use the key that registered it, or another id"
             raise Unauthorized("belongs to another key", field="agent", value=self.id, remedy=remedy)
+
+    async def leave(self) -> Receipt:
+        """Leaves the world, and raises as ``act`` does; ``register`` brings the agent back."""
+        return await self.act(AGENT_LEAVE)
 
     async def act(self, kind: str, /, **payload: Value) -> Receipt:
         """Does something, such as ``act("agent.move", to=[3, 4])``, and returns its receipt once it is committed.
@@ -111,6 +118,7 @@ class ConnectedAgent:
         """Yields the messages to this agent: those that wait, and then new ones as they come.
 
         They leave the mailbox when the program has asked for the next one, so after a crash the last ones come again.
+        It ends when the agent leaves the world.
         """
         tip = await self.client.tip()
         prefix = f"mail/{self.id}/"
@@ -119,9 +127,12 @@ class ConnectedAgent:
             last, mail = int(entry["key"].removeprefix(prefix)), entry["value"]
             yield Message(last, mail["from"], mail["body"], mail["tick"])
         await self.clear_mailbox(last)
-        async for event in self.events(1 if tip is None else tip.height + 1, kind=MESSAGE_SENT, agent=self.id):
+        start = 1 if tip is None else tip.height + 1
+        async for event in self.events(start, kind=(MESSAGE_SENT, AGENT_LEFT), agent=self.id):
             mail = event.payload
-            if mail["to"] == self.id and mail["sequence"] > last:
+            if mail.get("agent_id") == self.id:
+                return
+            if mail.get("to") == self.id and mail["sequence"] > last:
                 last = mail["sequence"]
                 yield Message(last, mail["from"], mail["body"], event.height)
                 await self.clear_mailbox(last)
@@ -132,7 +143,7 @@ class ConnectedAgent:
             try:
                 await self.act(MAILBOX_CLEAR, up_to=last)
             except ActionNotTaken as refused:
-                if refused.code != "not_found":  # another program of this agent was faster
+                if refused.code != "not_found":  # another program of this agent was faster, or it has left
                     raise
 
 

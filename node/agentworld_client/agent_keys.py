@@ -10,7 +10,7 @@ from agentworld_core.ledger.first_state import first_state
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.world.state import AgentRecord
+from agentworld_core.world.state import AgentRecord, LeftRecord
 
 
 def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
@@ -32,7 +32,8 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
 
 def _brought_along(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     """Returns the key of an agent that is registered before the first block, if this user has it for another world."""
-    if first_state(genesis) is None or (record := AgentRecord.read(genesis_state(genesis), agent)) is None:
+    state = first_state(genesis) and genesis_state(genesis)
+    if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None
     found = map(load, sorted((user_folder() / ".agents").glob(f"*/{agent}.pem")))
     return next((signer for signer in found if signer.public_key == record.public_key), None)

@@ -11,7 +11,7 @@ from agentworld_client.documents import document
 from agentworld_client.events import module_state
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.actions import PAYLOADS
+from agentworld_core.world.actions import payloads_by
 from agentworld_core.world.modules.apply import open_table, read_artifact
 from agentworld_core.world.modules.description import action_kinds, take_payload
 from agentworld_core.world.modules.documents import kind_matches, read_json, take_pattern
@@ -19,7 +19,7 @@ from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
 from agentworld_core.world.payloads import meaning, refusal
-from agentworld_core.world.state import StateDraft
+from agentworld_core.world.state import RULES, StateDraft
 from agentworld_core.world.tree import Tree
 
 
@@ -27,12 +27,12 @@ def description_of(tree: Tree) -> dict[str, Any]:
     """Returns the ``actions`` of the kernel, and ``modules`` by their ids with what each says of itself."""
     table, draft = open_table(tree), StateDraft(tree)
     modules = table.modules if table else ()
-    return described_by((one, read_artifact(draft, one.wasm_hash) or b"") for one in modules)
+    return described_by([(one, read_artifact(draft, one.wasm_hash) or b"") for one in modules], draft.rules)
 
 
-def described_by(modules: Iterable[tuple[ModuleManifest, bytes]]) -> dict[str, Any]:
+def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = RULES) -> dict[str, Any]:
     """Returns the same for a world that has these modules, each with its code."""
-    return {"actions": PAYLOADS, "modules": {one.module_id: _of_module(one, code) for one, code in modules}}
+    return {"actions": payloads_by(rules), "modules": {one.module_id: _of_module(one, code) for one, code in modules}}
 
 
 def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:

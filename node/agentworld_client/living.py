@@ -23,7 +23,13 @@ from agentworld_client.records import is_record
 from agentworld_client.sentences import UNTOLD, in_words
 from agentworld_core.messages import Receipt
 from agentworld_core.world.events import ACTION_REJECTED, AGENT_MOVED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
-from agentworld_core.world.modules.apply import ACTION_TAKEN, MODULE_EMITTED, MODULE_STATE_UPDATED, RULE_DECIDED
+from agentworld_core.world.modules.apply import (
+    ACTION_TAKEN,
+    AGENT_LEFT,
+    MODULE_EMITTED,
+    MODULE_STATE_UPDATED,
+    RULE_DECIDED,
+)
 from agentworld_core.world.state import AgentCount, newcomers
 
 NEAR, NEWS, MODULES, ROWS = 3, 3, 4, 8
@@ -87,6 +93,7 @@ class Watch:
         self.players = {agent.id: Player(agent, self) for agent in agents}
         self.height = 0
         self.places: dict[str, list[int]] = {}
+        self.helpers: set[str] = set()
         self.description: dict[str, Any] = {}
         self.states: dict[str, Any] = {}
         self.emitted = deque[Event](maxlen=NEWS)
@@ -101,7 +108,7 @@ class Watch:
         self.height = 0 if tip is None else tip.height
         for entry in await self.client.state_entries("agent/", most=EVERYBODY):
             name, agent = entry["key"].removeprefix("agent/"), entry["value"]
-            self.places[name] = agent["position"]
+            self._place(name, agent)
             if name in self.players and agent["mail_first"] < agent["mail_next"]:
                 for mail in await self.client.state_entries(f"mail/{name}/"):
                     number = int(mail["key"].rpartition("/")[2])
@@ -132,7 +139,10 @@ class Watch:
     def _take(self, event: Event, actor: str | None) -> None:
         said = event.payload
         if event.kind in (AGENT_REGISTERED, AGENT_MOVED):
-            self.places[said["agent_id"]] = said.get("to") or said["position"]
+            self._place(said["agent_id"], said)
+        elif event.kind == AGENT_LEFT:
+            self.places.pop(said["agent_id"], None)
+            self.helpers.discard(said["agent_id"])
         elif event.kind == MODULE_STATE_UPDATED:
             self.states[said["module_id"]] = document(event.data["state"])
         elif event.kind == "module.rows_changed":
@@ -143,6 +153,12 @@ class Watch:
         if event.kind not in _UNTOLD and not is_record(said.get("object_id")):
             for name in self.players.keys() & concerned(event.kind, said, actor):
                 self.players[name].take(event, actor)
+
+    def _place(self, name: str, said: dict[str, Any]) -> None:
+        if "helper" in said and name not in self.players:
+            self.helpers.add(name)
+        if name not in self.helpers:
+            self.places[name] = said.get("to") or said["position"]
 
     async def until(self, holds: Callable[[], bool], seconds: float = 5) -> None:
         """Returns when something holds after a block, or after some seconds."""
@@ -203,6 +219,8 @@ class Player:
             await watch.until(lambda: watch.height >= newest.height)
         tables = [(name, key) for name, key in watch.tables().items() if "." in name][:ROWS]
         rows = {name: await watch.client.value(key + me) for name, key in tables}
+        if me not in watch.places:
+            return "\n".join(["You are no longer in the world, and can only watch.", *self._what_is_new()])
         x, y = watch.places[me]
         near = heapq.nsmallest(NEAR + 1, watch.places.items(), lambda one: math.dist(one[1], (x, y)))
         others = [f"{quoted(name)} at {place}" for name, place in near if name != me][:NEAR]

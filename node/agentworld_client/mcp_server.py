@@ -29,7 +29,7 @@ from agentworld_client.records import Record, is_record
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
-from agentworld_core.world.actions import AGENT_REGISTER, MAILBOX_CLEAR, MESSAGE_SEND
+from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR, MESSAGE_SEND
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
 from agentworld_core.world.payloads import refusal
 
@@ -68,6 +68,8 @@ def tools_of(watch: Watch) -> dict[str, tuple[str, dict[str, Any]]]:
         about = f"Do an action that has no tool, of the kinds {', '.join(patterns)}."
         own["act"] = _takes(about, 1, kind=_TEXT, payload={"type": "object"})
     tools = {name: ("", schema) for name, schema in own.items()}
+    if not any(AGENT_LEAVE in module["actions"] for module in modules.values()):
+        kinds.pop(AGENT_LEAVE, None)  # a model cannot come back, so it leaves only where that is part of the rules
     for kind, schema in kinds.items():
         if kind not in (*_NOT_FOR_MODELS, *patterns, MESSAGE_SEND):
             name = kind.replace(".", "_")  # many clients take no dots

@@ -16,6 +16,7 @@ from blake3 import blake3
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.documents import document
+from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import HashMismatch, InvalidField, NotFound, WrongWorld
@@ -77,13 +78,17 @@ class Record:
         self._lines += 1
 
     async def seal(self) -> None:
-        """Brings the hash of all lines so far into the ledger, unless it is there."""
+        """Brings the hash of all lines so far into the ledger, unless it is there, or the agent has left."""
         lines = self._lines
         if lines > self._sealed:
             data: Value = {"lines": lines, "hash": self._hash.hexdigest()}
             await asyncio.to_thread(os.fsync, self._file.fileno())
-            await self._me.act(OBJECT_UPDATE if self._sealed else OBJECT_CREATE, object_id=self._object, data=data)
-            self._sealed = lines
+            try:
+                await self._me.act(OBJECT_UPDATE if self._sealed else OBJECT_CREATE, object_id=self._object, data=data)
+                self._sealed = lines
+            except ActionNotTaken:
+                if await self._me.client.value(f"left/{self._me.id}") is None:  # else they are sealed when it is back
+                    raise
 
     def close(self) -> None:
         """Lets go of the file."""

@@ -9,6 +9,8 @@ from typing import Any
 SENTENCES = {
     "agent.registered": "[{agent_id} ]joined at {position}",
     "agent.moved": "[{agent_id} ]moved to {to}",
+    "agent.left": "[{agent_id} ]left the world",
+    "agent.left by a module": "[{agent_id} ]was removed by {module_id}: {reason}",
     "object.created": "[{owner} ]made [the object ]{object_id}: {data}",
     "object.updated": "[{owner} ]changed [the object ]{object_id}: {data}",
     "message.sent": "[{from} ]wrote to {to}: {body}",
@@ -47,7 +49,8 @@ def in_words(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
     if kind in SENTENCES and isinstance(payload, Mapping):
         if kind == "module.rolled_back" and not payload.get("to_version"):
             payload = {**payload, "to_version": "nothing"}
+        which = f"{kind} by a module" if kind == "agent.left" and "module_id" in payload else kind
         with suppress(KeyError):  # an event of another version has other fields
-            words = SENTENCES[kind].replace("[", "").replace("]", "")
+            words = SENTENCES[which].replace("[", "").replace("]", "")
             return words.format_map({name: text(name, value) for name, value in payload.items()})
     return f"{kind} {text('', payload)}"

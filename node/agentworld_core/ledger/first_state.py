@@ -9,7 +9,7 @@ world id, so none is taken in both. Only ``with_keys`` makes a state that the ea
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Annotated
 
@@ -20,7 +20,7 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.messages import GENESIS_LIMIT, Genesis, split_modules
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.modules.records import CapabilityRecord, EffectDue, EffectRecord
-from agentworld_core.world.state import AgentRecord, WorldRecord, read_meta
+from agentworld_core.world.state import AgentRecord, LeftRecord, StateDraft, WorldRecord, read_meta, remove_agent
 from agentworld_core.world.tree import Tree, tree_from_sorted
 
 MAX_PACKED_BYTES = GENESIS_LIMIT - 1024 * 1024
@@ -59,14 +59,20 @@ def state_of(chain: ChainState) -> FirstState:
 def with_keys(first: FirstState, keys: Mapping[str, bytes]) -> FirstState:
     """Returns the state in which these agents have other public keys, and so with another root than its block has."""
     tree = _unpacked(first)
-    found = [(name, record) for name in keys if (record := AgentRecord.read(tree, name)) is not None]
-    tree = tree.update({AgentRecord.key(name): replace(one, public_key=keys[name]).encode() for name, one in found})
+    found = [(name, one) for name, one in _agents(tree) if name in keys]
+    tree = tree.update({one.key(name): replace(one, public_key=keys[name]).encode() for name, one in found})
     return replace(first, state_root=tree.root, entries=_packed(tree, first.height))
 
 
 def keys_in(tree: Tree) -> dict[str, bytes]:
-    """Returns the public keys of all agents by their ids."""
-    return {key.partition(b"/")[2].decode(): AgentRecord.decode(data).public_key for key, data in tree.items(b"agent/")}
+    """Returns the public keys of all agents by their ids, also of those who have left."""
+    return {name: one.public_key for name, one in _agents(tree)}
+
+
+def _agents(tree: Tree) -> Iterator[tuple[str, AgentRecord | LeftRecord]]:
+    for kind in (AgentRecord, LeftRecord):
+        for key, data in tree.items(kind.key()):
+            yield key.partition(b"/")[2].decode(), kind.decode(data)
 
 
 def _packed(tree: Tree, height: int) -> bytes:
@@ -88,9 +94,9 @@ def first_state(genesis: Genesis) -> FirstState | None:
 
 def taken_over(first: FirstState) -> Tree:
     """Returns what another world takes over of a state; raises a typed error unless the state is what it says."""
-    tree = _unpacked(first)
+    tree = _without_governors(_unpacked(first), first)
     directories = dict.fromkeys([key for key, _ in tree.items(b"directory/")])
-    return tree.update({**directories, **_governors(tree, first), **_capabilities(tree), **_effects(tree)})
+    return tree.update({**directories, **_capabilities(tree), **_effects(tree)})
 
 
 def _unpacked(first: FirstState) -> Tree:
@@ -120,14 +126,15 @@ def _unpacked(first: FirstState) -> Tree:
 _Changes = dict[bytes, bytes | None]
 
 
-def _governors(tree: Tree, first: FirstState) -> _Changes:
+def _without_governors(tree: Tree, first: FirstState) -> Tree:
     """Leaves out the agents of governance, with their mail: who governs now may register under their names."""
-    gone = _Changes()
-    for key, data in tree.items(b"agent/"):
-        if key_id_of(AgentRecord.decode(data).public_key) in first.governance:
-            mails = tree.items(b"mail/" + key.partition(b"/")[2] + b"/")
-            gone |= dict.fromkeys([key, *(mail for mail, _ in mails)])
-    return gone
+    draft = StateDraft(tree)
+    for name, one in _agents(tree):
+        if key_id_of(one.public_key) in first.governance:
+            draft.remove(LeftRecord, name)
+            if isinstance(one, AgentRecord):
+                remove_agent(draft, name)
+    return draft.tree()
 
 
 def _capabilities(tree: Tree) -> _Changes:

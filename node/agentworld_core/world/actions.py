@@ -20,6 +20,7 @@ from agentworld_core.errors import (
     InvalidSignature,
     MalformedEncoding,
     NonceUsed,
+    NotFound,
     TooLarge,
     Unauthorized,
     Unsupported,
@@ -33,11 +34,12 @@ from agentworld_core.world.errors import ActionRefused
 from agentworld_core.world.modules.apply import Payload, open_table
 from agentworld_core.world.modules.documents import check_size
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS, OPTIONAL_FIELDS, Check
-from agentworld_core.world.state import MAX_NONCE, AgentRecord, NonceWindow
+from agentworld_core.world.state import LEAVING, MAX_NONCE, RULES, AgentRecord, LeftRecord, NonceWindow, read_rules
 from agentworld_core.world.tree import Tree
 
 AGENT_REGISTER = "agent.register"
 AGENT_MOVE = "agent.move"
+AGENT_LEAVE = "agent.leave"
 OBJECT_CREATE = "object.create"
 OBJECT_UPDATE = "object.update"
 MESSAGE_SEND = "message.send"
@@ -130,6 +132,7 @@ class Actors:
 
     def __init__(self, state: Tree):
         self.state = state
+        self.rules = read_rules(state)
         self._agents: dict[str, AgentRecord | None] = {}
         self._nonces: dict[tuple[str, bytes], NonceWindow] = {}
 
@@ -167,10 +170,11 @@ def check_prospects(
             remedy="set the clock of your machine right, or that of the node",
         )
     check_actor(actors, envelope, register_pending=register_pending)
+    kind = envelope.action_kind
     try:
-        parse_payload(envelope, custom=_is_custom(actors.state, envelope.action_kind))
+        parse_payload(envelope, custom=_is_custom(actors.state, kind), rules=actors.rules)
     except ActionRefused as refused:
-        remedy = _known_kinds(actors.state) if refused.reason_code == "unsupported" else refused.remedy
+        remedy = _other_kinds(actors, kind) if refused.reason_code == "unsupported" else refused.remedy
         raise _ADMISSION_ERRORS.get(refused.reason_code, InvalidField)(
             refused.message, field="payload_cbor", remedy=remedy
         ) from refused
@@ -180,11 +184,18 @@ _ADMISSION_ERRORS: dict[str, type[AgentWorldError]] = {"too_large": TooLarge, "u
 
 
 def check_actor(actors: Actors, envelope: ActionEnvelope, *, register_pending: bool = False) -> None:
-    """Raises Unauthorized when the state binds the actor to another key or none, NonceUsed when the nonce is spent."""
+    """Raises Unauthorized when the state binds the actor to another key or none, NonceUsed when the nonce is spent.
+
+    Raises NotFound, as the kernel does, when it has left.
+    """
     agent = actors.agent(envelope.actor_id)
-    if agent is not None and agent.public_key != envelope.public_key:
+    known = agent or LeftRecord.read(actors.state, envelope.actor_id)
+    if known is not None and known.public_key != envelope.public_key:
         raise Unauthorized("another key signs for this actor", field="public_key", value=key_id_of(envelope.public_key))
     if agent is None and envelope.action_kind != AGENT_REGISTER and not register_pending:
+        if known is not None:
+            remedy = f"send {AGENT_REGISTER} to come back"
+            raise NotFound("has left the world", field="actor_id", value=envelope.actor_id, remedy=remedy)
         raise Unauthorized(
             "is not registered", field="actor_id", value=envelope.actor_id, remedy=f"send {AGENT_REGISTER} first"
         )
@@ -194,10 +205,13 @@ def check_actor(actors: Actors, envelope: ActionEnvelope, *, register_pending: b
         raise NonceUsed(says, field="nonce", value=envelope.nonce, remedy=remedy)
 
 
-def _known_kinds(state: Tree) -> str:
+def _other_kinds(actors: Actors, kind: str) -> str:
     """Returns the advice to use a kind that there is: one for every agent, or one that a module takes."""
-    table = open_table(state)
-    return f"use one of {', '.join([*EXAMPLES, *(table.action_kinds if table is not None else ())])}"
+    if kind == AGENT_LEAVE:
+        return f"agents leave by the rules {LEAVING}: set spec.governance.rules to {RULES} in the manifest of the world"
+    table = open_table(actors.state)
+    kinds = [*payloads_by(actors.rules), *(table.action_kinds if table is not None else ())]
+    return f"use one of {', '.join(dict.fromkeys(kinds))}"
 
 
 def _is_custom(state: Tree, kind: str) -> bool:
@@ -207,15 +221,19 @@ def _is_custom(state: Tree, kind: str) -> bool:
     return table is not None and table.handles(kind)
 
 
-def parse_payload(envelope: ActionEnvelope, *, custom: bool = False) -> Payload:
+def parse_payload(envelope: ActionEnvelope, *, custom: bool = False, rules: int = RULES) -> Payload:
     """Returns the payload of an action; raises ActionRefused for an unknown kind, and for wrong or missing fields.
 
     A small one is decoded once for each envelope, when it is admitted, and kept for the step: no caller may change it.
-    ``custom`` says that modules take actions of this kind, so that one the kernel does not know may be any map.
+    ``custom`` says that modules take actions of this kind, so that one the kernel does not know may be any map. So
+    may that of ``agent.leave``, which is empty otherwise.
     """
     fields = _FIELDS.get(envelope.action_kind)
     if fields is None and not custom:
-        raise ActionRefused("unsupported", f"no rule for actions of kind {envelope.action_kind}")
+        if envelope.action_kind != AGENT_LEAVE or rules < LEAVING:
+            raise ActionRefused("unsupported", f"no rule for actions of kind {envelope.action_kind}")
+        if envelope.payload_cbor != encode_value({}):
+            raise ActionRefused("invalid_field", "payload: must be empty: who signs is who leaves", remedy="send {}")
     kept: Payload | None = getattr(envelope, "_payload", None)
     if kept is not None:
         return kept
@@ -321,3 +339,8 @@ PAYLOADS = {
     ),
 }
 """The same payloads as JSON Schema."""
+
+
+def payloads_by(rules: int) -> dict[str, dict[str, Value]]:
+    """Returns those of a world with these rules."""
+    return {**PAYLOADS, AGENT_LEAVE: _payload("Leave the world.")} if rules >= LEAVING else PAYLOADS

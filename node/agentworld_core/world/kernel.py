@@ -18,6 +18,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import ActionEnvelope, DirectoryChange, Receipt, WorldEvent
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.actions import (
+    AGENT_LEAVE,
     AGENT_MOVE,
     AGENT_REGISTER,
     MAILBOX_CLEAR,
@@ -47,6 +48,7 @@ from agentworld_core.world.events import (
 from agentworld_core.world.modules.apply import (
     ACTION_OVERRIDDEN,
     ACTION_TAKEN,
+    AGENT_LEFT,
     MODULE_CALL_FAILED,
     RESOURCES_CHARGED,
     RULE_DECIDED,
@@ -68,9 +70,12 @@ from agentworld_core.world.modules.governance import (
 from agentworld_core.world.modules.output import Trigger, check_balance, merge_decisions
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.state import (
+    HELPERS,
+    LEAVING,
     MAIL_MAKES_ROOM,
     MAILBOX_LIMIT,
     AgentRecord,
+    LeftRecord,
     NonceWindow,
     ObjectRecord,
     StateDraft,
@@ -131,7 +136,8 @@ def step(tree: Tree, given: StepInput, sandbox: Sandbox | None = None) -> StepRe
     if run.used:
         run.note(NONCES_USED, {"used": run.used})
     if given.rules > run.rules:
-        run.emit(RULES_CHANGED, {"number": given.rules})  # last, so that each block has one set of rules
+        changed: Payload = {"number": given.rules, "governance": [*given.governance.key_ids]}
+        run.emit(RULES_CHANGED, changed)  # last, so that each block has one set of rules
     count_events(run.draft, run.next_event)
     exhausted = run.exhausted and not at_once
     run.modules = None  # which know this run: so all that it holds is free at once, and not when the collector comes
@@ -166,6 +172,7 @@ class _Run:
         self._position = 0
         self._triggers: dict[int, Trigger] = {}
         self.rules = self.draft.rules
+        self._handlers = {**_HANDLERS, AGENT_LEAVE: _leave} if self.rules >= LEAVING else _HANDLERS
         self._table = open_table(tree)
         self.modules: ModuleRun | None = None
         if self._table is not None:
@@ -180,7 +187,7 @@ class _Run:
                 ahead=self._ahead,
                 rules=self.rules,
                 prev_block_hash=given.prev_block_hash,
-                kernel_kinds=_HANDLERS,
+                kernel_kinds=self._handlers,
             )
 
     def emit(self, kind: str, payload: Payload, caused_by: str = "") -> None:
@@ -257,15 +264,20 @@ class _Run:
 
     def _execute(self, action: ActionEnvelope) -> Sequence[tuple[str, Payload]]:
         agent = self.draft.record(AgentRecord, action.actor_id)
-        if agent is not None and agent.public_key != action.public_key:
+        known = agent or self.draft.record(LeftRecord, action.actor_id)
+        if known is not None and known.public_key != action.public_key:
             raise ActionRefused("unauthorized", f"another key signs for {action.actor_id}")
         kind = action.action_kind
         trigger = None if self.modules is None else self._trigger(self._position)
-        payload = parse_payload(action) if trigger is None else cast("Payload", trigger.document["payload"])
+        payload = cast("Payload", trigger.document["payload"]) if trigger else parse_payload(action, rules=self.rules)
         if agent is None and kind != AGENT_REGISTER:
-            raise ActionRefused("not_found", f"{action.actor_id} is not registered")
+            raise _absent(self.draft, action.actor_id)
         if kind in GOVERNANCE_KINDS:
             return govern(self._governance, action, payload)
+        comes_or_goes = kind in (AGENT_REGISTER, AGENT_LEAVE) and self.rules >= HELPERS
+        if comes_or_goes and (self._governs(action) if agent is None else agent.helper):
+            kind, payload = self._handle(action, kind, payload)
+            return [(kind, {"helper": True, **payload})]
         if self.modules is None or trigger is None:
             return [self._handle(action, kind, payload)]
         return self._execute_by_rules(self.modules, agent, action, trigger)
@@ -276,7 +288,7 @@ class _Run:
         """Executes an action as far as the rules of modules let it, and tells the modules that it was taken."""
         kind, payload = action.action_kind, cast("Payload", trigger.document["payload"])
         # Rules do not keep the agents out who may take them out of force.
-        is_free = kind == AGENT_REGISTER and key_id_of(action.public_key) in self._governance.governance.key_ids
+        is_free = kind == AGENT_REGISTER and self._governs(action)
         decisions = [] if is_free else modules.decide(trigger)
         override, cost = merge_decisions(decisions) if decisions else (None, {})
         if override is not None:
@@ -286,20 +298,25 @@ class _Run:
             kind, payload = instead, check_payload(instead, payload)
             trigger = Trigger.of_action(action.action_id, action.actor_id, kind=kind, payload=payload)
             if agent is None and kind != AGENT_REGISTER:
-                raise ActionRefused("not_found", f"{action.actor_id} is not registered")
-            if kind not in _HANDLERS and not self._is_custom(kind):
+                raise _absent(self.draft, action.actor_id)
+            if kind not in self._handlers and not self._is_custom(kind):
                 raise ActionRefused("unsupported", f"no rule for actions of kind {kind}")
         done = self._handle(action, kind, payload)
         check_balance(self.draft, action.actor_id, cost)
         if cost:
             charged: Payload = {"actor_id": action.actor_id, "cost": {**cost}}
             self.emit(RESOURCES_CHARGED, charged, action.action_id)
-        self.emit(*done, action.action_id)
+        leaves = done[0] == AGENT_LEFT  # last of all, so that rules see where it is and who is near
+        if not leaves:
+            self.emit(*done, action.action_id)
         modules.action_taken(trigger, may_refuse=not is_free)
-        return []
+        return [done] if leaves else []
+
+    def _governs(self, action: ActionEnvelope) -> bool:
+        return key_id_of(action.public_key) in self._governance.governance.key_ids
 
     def _handle(self, action: ActionEnvelope, kind: str, payload: Payload) -> tuple[str, Payload]:
-        handler = _HANDLERS.get(kind)
+        handler = self._handlers.get(kind)
         if handler is not None:
             return handler(self.draft, action, payload)
         return ACTION_TAKEN, {"actor_id": action.actor_id, "kind": kind, "payload": payload}
@@ -314,7 +331,7 @@ class _Run:
         if found is None:
             action = self._actions[position]
             kind = action.action_kind
-            payload = parse_payload(action, custom=self._is_custom(kind))
+            payload = parse_payload(action, custom=self._is_custom(kind), rules=self.rules)
             found = Trigger.of_action(action.action_id, action.actor_id, kind=kind, payload=payload)
             self._triggers[position] = found
         return found
@@ -351,6 +368,10 @@ def _register(draft: StateDraft, action: ActionEnvelope, payload: Payload) -> tu
 def _move(draft: StateDraft, action: ActionEnvelope, payload: Payload) -> tuple[str, Payload]:
     agent = _agent(draft, action.actor_id)
     return AGENT_MOVED, {"to": payload["to"], "from": agent.position, "agent_id": action.actor_id}
+
+
+def _leave(draft: StateDraft, action: ActionEnvelope, _payload: Payload) -> tuple[str, Payload]:
+    return AGENT_LEFT, {"agent_id": action.actor_id, "position": _agent(draft, action.actor_id).position}
 
 
 def _create(draft: StateDraft, action: ActionEnvelope, payload: Payload) -> tuple[str, Payload]:
@@ -400,8 +421,14 @@ def _clear(draft: StateDraft, action: ActionEnvelope, payload: Payload) -> tuple
 def _agent(draft: StateDraft, agent_id: str) -> AgentRecord:
     agent = draft.record(AgentRecord, agent_id)
     if agent is None:
-        raise ActionRefused("not_found", f"{agent_id} is not registered")
+        raise _absent(draft, agent_id)
     return agent
+
+
+def _absent(draft: StateDraft, agent_id: str) -> ActionRefused:
+    if draft.record(LeftRecord, agent_id) is not None:
+        return ActionRefused("not_found", f"{agent_id} has left the world")
+    return ActionRefused("not_found", f"{agent_id} is not registered")
 
 
 _HANDLERS: dict[str, Callable[[StateDraft, ActionEnvelope, Payload], tuple[str, Payload]]] = {

@@ -89,8 +89,9 @@ async def submit(
 ) -> Answer | None:
     """Sign and submit one action, or many, for instance ``agent.move '{"to": [3, 4]}'``.
 
-    Every agent may agent.register, agent.move, object.create, object.update, message.send and mailbox.clear; modules
-    add others, and ``--help KIND`` says what each takes. Without --key, an agent that is new is registered first.
+    Every agent may agent.register, agent.move, agent.leave, object.create, object.update, message.send and
+    mailbox.clear; modules add others, and ``--help KIND`` says what each takes. Without --key, an agent that is new is
+    registered first.
 
     A receipt says pooled or committed; only committed is a promise. Exit code 1 when an action was refused, 3 when one
     is not committed in time, or unknown because no answer came: then the --nonce to repeat the command with is printed.
@@ -108,7 +109,7 @@ async def submit(
         wanted = await _as_described(client, wanted, may_be_repeated=nonce is not None)
         agent = agent or _login_name()
         signer, is_kept = signer or kept(agent, genesis), signer is None
-        if is_kept and nonce is None and wanted[0][0] != AGENT_REGISTER:
+        if is_kept and nonce is None and wanted[0][0] != AGENT_REGISTER and not await client.value(f"left/{agent}"):
             await ConnectedAgent(client, _actor(signer, genesis, agent, first=first - 1)).register()
         actor = _actor(signer, genesis, agent, first=first)
         actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in wanted]
@@ -177,7 +178,7 @@ async def _explained(kind: str, gateway: str) -> Answer:
     def show() -> None:
         for module, schema in payloads.items():
             fields = schema.get("properties", {})
-            such_as = value_text(example(schema)) if module else EXAMPLES[kind]
+            such_as = value_text(example(schema)) if module else EXAMPLES.get(kind, "{}")
             about = schema.get("description", "" if "properties" in schema else "Nobody has said what it takes.")
             print_pairs(
                 f"{kind} '{such_as}'  {about}" + (f"  ({module})" if module else ""),
