@@ -141,6 +141,11 @@ export class Agent<Actions = Record<string, Record<string, any>>> {
      * @returns {Promise<Receipt>}
      */
     act<Kind extends keyof Actions & string>(kind: Kind, payload: Actions[Kind]): Promise<Receipt>;
+    /**
+     * Leaves the world, and throws as `act` does. With `agent.register` the agent comes back.
+     * @returns {Promise<Receipt>}
+     */
+    leave(): Promise<Receipt>;
 }
 /** Proves what a gateway says. Only the hash of the genesis is trusted. */
 export class Prover {

@@ -41,6 +41,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         self._modules = tuple(modules)
         self._spaces = dict.fromkeys(agents, (action_space, observation_space))
         self._rounds, self._step_ms = rounds, step_ms
+        self._seen: dict[str, Any] = {}
         self._seed: int | None = None
         self._episode = self._round = 0
 

@@ -299,6 +299,14 @@ export class Agent {
     const action = nextAction(this, kind, decode(encode(payload))); // as it is now
     return inOrder(this, checkPayload(this.gateway, kind, action.payload).then(() => signedAction(action)));
   }
+
+  /**
+   * Leaves the world, and throws as `act` does. With `agent.register` the agent comes back.
+   * @returns {Promise<Receipt>}
+   */
+  async leave() {
+    return this.act("agent.leave", {});
+  }
 }
 
 /** Returns all that the next action of an agent is signed with. */

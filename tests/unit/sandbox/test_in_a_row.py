@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 
@@ -12,7 +13,7 @@ from agentworld_core.world.modules.in_a_row import CallsInARow
 from agentworld_sandbox import WasmSandbox
 
 TOWN = """
-from agentworld import agent, chance, emit, near, on, on_event, refuse, rows, start
+from agentworld import agent, chance, emit, every_beat, near, on, on_event, refuse, remove, rows, start
 
 start({"given": 0})
 players = rows("players")
@@ -65,6 +66,29 @@ def more(state, event):
 def moves(state, action):
     if action.payload["to"][0] == 3:
         refuse("a wall")
+
+
+@on("town.expel")
+def expel(state, action):
+    remove(action.payload["to"], "unwanted")
+    return agent(action.payload["to"]) is not None
+
+
+@on("agent.leave")
+def bequeath(state, action):
+    if players.get(action.actor, {"gold": 0})["gold"] == 8:
+        refuse("eight")
+    return agent(action.actor).position
+
+
+@on_event("agent.left")
+def forget(state, event):
+    state["given"] += players.pop(event.payload["agent_id"], {"gold": 0})["gold"]
+
+
+@every_beat()
+def starve(state):
+    remove(f"a{chance(30)}")
 """
 BANK = """
 from agentworld import emit, on, refuse, rows
@@ -82,11 +106,13 @@ def lend(state, action):
 
 
 @on("town.give")
+@on("town.expel")
 def look(state, action):
     if players.get(action.actor, {"gold": 0})["gold"] == 7:
         refuse("seven")
 """
 KINDS = ["town.join", "town.give", "town.meet", "town.leave", "town.owes", "bank.lend", "agent.move"]
+KINDS += ["town.expel", "agent.leave", "agent.register"]
 
 
 @pytest.mark.skipif(native.library is None, reason="agentworld_native is not installed: no calls are made in a row")
@@ -104,35 +130,39 @@ def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path,
     scripts = [tmp_path / "town.py", tmp_path / "bank.py"]
     for script, text in zip(scripts, (TOWN, BANK), strict=True):
         script.write_text(text)
-    refused = 0
+    refused, left = 0, Counter()
     for seed in range(6):
         in_a_row = _play(scripts, seed)
         with monkeypatch.context() as patch:
             patch.setattr(WasmSandbox, "call_in_a_row", lambda *_, **__: [])
             assert _play(scripts, seed) == in_a_row
-        refused += sum(not receipt.ok for _, receipts in in_a_row for receipt in receipts)
+        refused += sum(not receipt.ok for _, receipts, _ in in_a_row for receipt in receipts)
+        left.update((bool(one.caused_by), "module_id" in one.data) for *_, events in in_a_row for one in events)
+    assert len(left) == 3, "agents are to leave, and to be removed for actions and at beats"
     assert refused > 100, "too little went wrong"
     assert len(early) > 300, "hardly any call was made in a row"
 
 
 def _play(scripts, seed):
-    """Returns what becomes of blocks of random actions: roots, and receipts with their events."""
+    """Returns what becomes of blocks of random actions: roots, receipts, and who has left."""
     dice, world = random.Random(seed), World(scripts, seed=seed)
     agents = world.agents([f"a{number}" for number in range(10)])
     found = []
     for _ in range(10):
         # In some blocks nearly all do the same, so that many calls in a row count; in others hardly any does.
-        kinds = dice.choices(KINDS, [3, dice.choice([3, 30]), 1, 0.3, 0.5, 3, dice.choice([0.5, 5])], k=40)
+        weights = [3, dice.choice([3, 30]), 1, 0.3, 0.5, 3, dice.choice([0.5, 5]), 0.4, 0.4, dice.choice([1, 5])]
+        kinds = dice.choices(KINDS, weights, k=40)
         actions = [dice.choice(agents).action(kind, **_payload(kind, dice)) for kind in kinds]
-        receipts = world.step(actions)
-        found.append((world.state_root, receipts))
+        start = world.height + 1
+        receipts = world.step(actions, ms=1000)
+        found.append((world.state_root, receipts, world.events("agent.left", start=start)))
     return found
 
 
 def _payload(kind, dice):
-    if kind == "agent.move":
-        return {"to": [dice.randrange(5), dice.randrange(5)]}
-    return {"to": f"a{dice.randrange(10)}"} if kind == "town.give" else {}
+    if kind in ("agent.move", "agent.register"):
+        return {"to" if kind == "agent.move" else "position": [dice.randrange(5), dice.randrange(5)]}
+    return {"to": f"a{dice.randrange(10)}"} if kind in ("town.give", "town.expel") else {}
 
 
 @pytest.mark.usefixtures("with_and_without_native")

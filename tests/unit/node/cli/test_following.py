@@ -51,4 +51,4 @@ def test_events_are_told_in_words_or_as_they_are(kind: str, payload: Any, says: 
 
 
 def test_only_events_that_there_are_have_words() -> None:
-    assert {*SENTENCES, *_COLOURS, *UNTOLD} <= set(EVENT_KINDS)
+    assert {*(kind.split()[0] for kind in SENTENCES), *_COLOURS, *UNTOLD} <= set(EVENT_KINDS)

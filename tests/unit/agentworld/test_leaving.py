@@ -1,0 +1,149 @@
+"""Leaving as rules in Python, their tests and programs meet it."""
+
+from __future__ import annotations
+
+import asyncio
+import runpy
+
+import pytest
+
+from agentworld.testing import call
+from agentworld.world import World
+from agentworld_client.errors import ActionNotTaken
+from agentworld_client.living import Watch, told
+from agentworld_client.records import Record
+from agentworld_core.errors import Unauthorized
+from agentworld_core.signing import Ed25519Signer
+
+TOWN = """
+from agentworld import agent, agents, every_beat, near, on, on_event, refuse, remove, rows
+
+people = rows("people")
+
+
+@on("agent.register")
+def arrive(state, action):
+    people[action.actor] = {"gold": 10}
+
+
+@on("agent.leave")
+def bequeath(state, action, heir: str = ""):
+    if heir:
+        if heir not in [other.id for other in near(*agent(action.actor).position, 5)]:
+            refuse("an heir must be near")
+        people[heir]["gold"] += people[action.actor]["gold"]
+
+
+@on("town.spend")
+def spend(state, action):
+    people[action.actor]["gold"] = 0
+
+
+@on("town.count")
+def count(state, action):
+    return [[one.id for one in agents()], [one.id for one in near(0, 0, 100)]]
+
+
+@every_beat()
+def starve(state):
+    for name, person in people.items():
+        if not person["gold"]:
+            remove(name, "starved")
+
+
+@on_event("agent.left")
+def forget(state, event):
+    people.pop(event.payload["agent_id"], None)
+"""
+
+
+@pytest.fixture(scope="module")
+def town(tmp_path_factory):
+    (path := tmp_path_factory.mktemp("rules") / "town.py").write_text(TOWN)
+    return path
+
+
+@pytest.mark.parametrize("native", [False, True])
+def test_rules_refuse_hear_and_remove(town, native):
+    world = World(town, native=native)
+    ada, bob = world.agents(["ada", "bob"])
+    with pytest.raises(ActionNotTaken, match="an heir must be near"):
+        ada.act("agent.leave", heir="eve")
+    ada.act("agent.leave", heir="bob")
+    assert world.rows("town", "people") == {"bob": {"gold": 20}}
+    bob.act("town.spend")
+    world.step(ms=1000)
+    assert (world.rows("town", "people"), world.value("agent/bob")) == ({}, None)
+    said = [told(event) for event in world.events("agent.left")]
+    assert said == ['"ada" left the world', '"bob" was removed by "town": "starved"']
+    with pytest.raises(ActionNotTaken, match="has left the world"):
+        bob.act("town.spend")
+
+
+def test_a_test_of_a_rule_sees_whom_it_removes(town):
+    starve = runpy.run_path(str(town))["starve"]
+    answer = call(starve, {}, rows={"people": {"adam": {"gold": 0}, "bob": {"gold": 0}, "eve": {"gold": 1}}})
+    assert answer.removed == {"adam": "starved", "bob": "starved"}
+
+
+def test_in_a_fork_who_has_left_comes_back_with_a_key_of_that_world(town, tmp_path):
+    world = World(town)
+    world.agent("ada").act("agent.leave")
+    world.export(tmp_path / "town.tar")
+    for other in (world.fork("next"), World.from_source(tmp_path / "town.tar", seed="another")):
+        assert other.value("agent/ada") is None
+        assert other.agent("ada").act("town.count").results["town"] == [["ada"], ["ada"]]
+
+
+async def test_rules_and_models_do_not_find_helpers(town):
+    world = World(town)
+    async with (
+        world.connect(agent="dev-town", key=world._signer("governance")) as dev,
+        world.connect(agent="ada") as me,
+    ):
+        await dev.register()
+        await (watch := Watch([me])).start()
+        assert (await me.act("town.count")).results["town"] == [["ada"], ["ada"]]
+        assert "You are alone." in await watch.players["ada"].look()
+    assert [*world.rows("town", "people")] == ["ada"]
+    assert world.fork("next").value("agents") == {"count": 1}
+
+
+async def test_a_program_leaves_and_its_name_stays_its_own():
+    world = World()
+    async with world.connect(agent="ada") as ada, world.connect(agent="ada", key=Ed25519Signer(bytes(32))) as other:
+        await ada.register()
+        await ada.act("message.send", to="ada", body="a note")
+        inbox = ada.inbox()
+        assert (await anext(inbox)).body == "a note"
+        await ada.leave()
+        assert [message async for message in inbox] == []
+        with pytest.raises(Unauthorized, match="belongs to another key"):
+            await other.register()
+        await ada.register()
+    assert world.value("agent/ada") is not None
+
+
+async def test_a_model_that_is_removed_wakes_and_is_told_so(town, tmp_path):
+    world = World(town)
+    async with world.connect(agents=["ada", "bob"]) as (ada, bob):
+        await (watch := Watch([ada, bob])).start()
+        following = asyncio.create_task(watch.follow(lambda: asyncio.sleep(0)))
+        record = Record(tmp_path / "ada.jsonl", ada)
+        try:
+            await record.begin()
+            await ada.act("town.spend")
+            await watch.players["ada"].look()
+            world.step(ms=1000)
+            seen = await watch.players["ada"].wait()
+            assert seen == 'You are no longer in the world, and can only watch.\n"ada" was removed by "town": "starved"'
+            assert "You are alone." in await watch.players["bob"].look()
+            record.write(answer=seen)
+            await record.seal()
+            await ada.register()
+            await record.seal()
+        finally:
+            following.cancel()
+            record.close()
+        (sealed,) = await ada.client.state_entries("object/")
+        assert sealed["value"]["data"]["lines"] == 2
