@@ -192,6 +192,12 @@ class Busy(AgentWorldError):
     http_status = 503
 
 
+class Paused(Busy):
+    """Somebody holds the time of the world; send the same again for as long as this is the answer."""
+
+    code = "paused"
+
+
 class RateLimited(AgentWorldError):
     """The client submits more than its rate; send the same again when the error says."""
 

@@ -51,16 +51,17 @@ def read_peers(path: Path, *, own: str) -> tuple[Peer, ...]:
             for row in rows
         ]
 
-    peers = _read_json(path, "peers_file", parse)
+    peers = read_json(path, "peers_file", parse)
     return tuple(peer for peer in sorted(peers, key=lambda peer: peer.peer_id) if peer.peer_id != own)
 
 
 def read_settings(path: Path) -> NodeSettings:
     """Returns the settings of a file; a typed error says what is wrong with it."""
-    return _read_json(path, "settings_file", NodeSettings.from_dict)
+    return read_json(path, "settings_file", NodeSettings.from_dict)
 
 
-def _read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
+def read_json(path: Path, field: str, parse: Callable[[Any], T]) -> T:
+    """Returns what ``parse`` makes of a JSON file; InvalidField says what is wrong with it."""
     try:
         return parse(json.loads(path.read_text()))
     except OSError as error:

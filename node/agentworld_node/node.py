@@ -39,6 +39,7 @@ from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.files import SettingsFile, WatchedFile, read_genesis, read_peers, read_settings
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.saved_pool import MempoolPersistence, PoolFile
+from agentworld_node.hold import HOLD_FILE, HeldTime
 from agentworld_node.lease.handover import Handover
 from agentworld_node.lease.loop import lease_loop
 from agentworld_node.ledger.data_folder import LOCK, POOL, STATES
@@ -134,6 +135,7 @@ class Node:
         followed = str(settings) if settings is not None and settings.exists() else ""
         self.settings_file = SettingsFile(followed, read_settings, initial=NodeSettings(), take=self._take_up)
         self.settings_file.reload()
+        self.held = HeldTime(None if settings is None else settings.with_name(HOLD_FILE))
         self.audit = AuditLog(
             Path(config.data_folder), node_id=config.node_id, genesis_hash=self.ledger.genesis_hash, files=files
         )
@@ -209,6 +211,7 @@ class Node:
             verifier=self.verifier,
             waiting_directory=self.waiting_directory,
             may_write=self.handover.may_write,
+            held=self.held,
         )
 
     def _build_content(self, sandbox: Sandbox | None, files: FileSystem) -> None:
@@ -525,6 +528,7 @@ class Node:
         self.handover.start()
         if self.ledger.executes:
             self.validator.start(tasks)
+        tasks.create_task(self.held.run(), name="hold")
         for lease in filter(None, (self.lease, self.reconcile_lease)):
             tasks.create_task(lease.run(), name="lease")
         # 6. What may stop the node again.

@@ -290,7 +290,7 @@ def _configure(folder: Path, origin: Origin, *, http_host: str, http_port: int, 
     return NodeConfig(
         world_id=origin.world_id,
         node_id="observer",
-        roles=("observer", "storage") if replay else ("observer",),
+        roles=("observer", "executor", "storage") if replay else ("observer",),
         data_folder=str(folder / "data"),
         identity_file=str(identity),
         genesis_file=str(folder / "genesis.cbor"),

@@ -186,6 +186,7 @@ class ConsensusSnapshot:
     storage_full: bool = False
     behind: str | None = None
     ahead: str | None = None
+    paused: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -248,7 +249,7 @@ def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     if view.unknown_decided is not None:
         return FETCHING_BLOCK, f"height {view.height} is decided; this node fetches its block"
     if not view.active:
-        return IDLE, "idle: no actions wait"
+        return IDLE, "paused: go on with `agentworld time run`" if snapshot.paused else "idle: no actions wait"
     return (
         _quorum(snapshot, view)
         or _revocations(snapshot)

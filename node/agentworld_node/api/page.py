@@ -12,6 +12,7 @@ from agentworld_node.node import Node
 
 FOLDER = Path(__file__).parents[1] / "page"
 _KINDS = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+_WITH_SUPERVISOR = "connect-src 'self' http://127.0.0.1:*/v1/time"
 _HEADERS = {
     # Nothing but these files runs or is loaded, and no text can become a part of the document.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -23,9 +24,9 @@ _HEADERS = {
 
 
 def page_file(node: Node, name: str) -> web.Response:
-    """Returns a file of the page; a node that takes no actions says what it is instead."""
+    """Returns a file of the page; a node without a state says what it is instead."""
     config = node.config
-    if config.only_observes:
+    if config.only_stores:
         says = f"{config.node_id} is no gateway of the world {config.world_id}: its roles are"
         return web.Response(text=f"{says} {', '.join(config.roles)}. The gateways show the world in a browser.\n")
     if not node.settings_file.content.gateway.page:
@@ -34,6 +35,9 @@ def page_file(node: Node, name: str) -> web.Response:
     if found is None:
         raise NotFound("the page has no such file", field="name", value=name)
     response = web.Response(body=found, content_type=_KINDS[Path(name).suffix], charset="utf-8", headers=_HEADERS)
+    if node.held.now.control:  # the supervisor of this machine, which holds time, has another port at each start
+        policy = _HEADERS["Content-Security-Policy"]
+        response.headers["Content-Security-Policy"] = policy.replace("connect-src 'self'", _WITH_SUPERVISOR)
     response.enable_compression()  # for who accepts that: a third of the bytes
     return response
 

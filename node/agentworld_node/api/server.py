@@ -24,6 +24,7 @@ from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Blocks, Directory, Receipt, Revocation
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.mempool import Waiting
+from agentworld_core.world.modules.apply import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.alerts import Alerts
 from agentworld_node.alerts.sinks import document_of
@@ -137,6 +138,8 @@ async def submit(request: web.Request) -> web.Response:
     rates.enter(client)
     body = await request.app[LIMITS].body(request)
     actions, several = await offload(len(body), _actions, kind, body)
+    if node.held.is_local and not node.config.only_observes and not _are_of_governance(node, actions):
+        await node.held.let_in()
     admitted, refused = rates.admit(client, actions)
     results = await node.gateway.submit(admitted, source=client)
     if node.ledger.first_height > 1:
@@ -150,6 +153,12 @@ async def submit(request: web.Request) -> web.Response:
         raise result
     undecided = 504 if wait == "committed" else 202
     return web.json_response(_result(result), status=200 if isinstance(result.receipt, Receipt) else undecided)
+
+
+def _are_of_governance(node: Node, actions: list[ActionEnvelope]) -> bool:
+    """True for actions that no pause holds, so that rules can be changed in it."""
+    keys = {key.public_key for key in node.ledger.chain.directories[-1].directory.governance}
+    return all(action.public_key in keys for action in actions)
 
 
 async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult) -> SubmitResult:
@@ -447,6 +456,15 @@ async def consensus(request: web.Request) -> web.Response:
     return web.json_response(request.app[REPORTER].consensus())
 
 
+async def time_(request: web.Request) -> web.Response:
+    """Returns whether the world is paused, its speed, its last beat, and where this machine alone can change that."""
+    node = request.app[NODE]
+    node.held.look()
+    hold, last = node.held.now, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
+    told = {"paused": hold.paused, "speed": hold.speed, "beat": None if last is None else last.beat}
+    return web.json_response(told | {"control": hold.control or None, "recording": hold.recording})
+
+
 async def peers(request: web.Request) -> web.Response:
     """Returns the node's peers: who is connected, how fast they answer, who is banned and why; and lost messages."""
     return web.json_response(peers_document(request.app[NODE]))
@@ -556,6 +574,7 @@ OPERATIONS = (
     Operation(web.get("/v1/timeline", timeline), query=("from", "to", "buckets")),
     Operation(web.get("/v1/status", status)),
     Operation(web.get("/v1/consensus", consensus)),
+    Operation(web.get("/v1/time", time_)),
     Operation(web.get("/v1/peers", peers)),
     Operation(web.get("/v1/providers/{hash}", providers)),
     Operation(web.get("/v1/writer", writer)),

@@ -16,6 +16,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "list": ("worlds", "List the worlds of this machine"),
         "init": ("worlds", "Write the manifests of a small world, to edit them"),
         "apply": ("worlds", "Change a world that runs, from its manifests"),
+        "time": ("holding", "Pause a world, let it make one step, or let it run faster"),
         "down": ("worlds", "Stop a world; its data stays"),
         "restore": ("restoring", "Make a world again from its bucket"),
         "fork": ("forking", "Begin another future: a world of your own, from any height of any world"),
@@ -32,6 +33,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Audit a world": {
         "observe": ("observing", "Watch a world from anywhere, with one address and the hash of its genesis"),
+        "show": ("observing", "Look at an archive in a browser"),
         "verify": ("auditing", "Check or replay a world, trusting nothing but its genesis"),
         "inspect": ("inspecting", "Look at a block, a value or a receipt, with what proves it"),
         "diff": ("auditing", "Show what changed in the state between two heights"),

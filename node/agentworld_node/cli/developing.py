@@ -45,6 +45,7 @@ from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_node.cli.app import DEFAULT_GATEWAY, OutputOption, app, command, typed
 from agentworld_node.cli.following import is_failure, told, trouble_of
 from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.holding import follow_keys
 from agentworld_node.cli.local import (
     default_base,
     folder_behind,
@@ -108,7 +109,8 @@ async def dev(
 
     A save is built, checked, published, approved and applied. When something is wrong with it, the last good rules stay
     in force. A world that this command starts ends with it, and goes on where it was the next time. What happens again
-    and again is counted, and said every ten seconds.
+    and again is counted, and said every ten seconds. Space pauses the world and lets it go on, s makes one step, and
+    + and - change its speed.
     """
     parameters = parameters_of(files, settings)
     sources = [_Source(file, parameters.get(file)) for file in files]
@@ -131,6 +133,7 @@ async def dev(
             asyncio.create_task(workshop.tell(everything=everything or output is Output.json)),
             asyncio.create_task(workshop.tell_repeats()),
             asyncio.create_task(ended.wait()),
+            *([] if output is Output.json else [asyncio.create_task(follow_keys(address))]),
         ]
         try:
             await asyncio.wait([*works, *([world] if world else [])], return_when=asyncio.FIRST_COMPLETED)

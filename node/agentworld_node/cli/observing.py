@@ -1,4 +1,4 @@
-"""Command ``observe``: a node of one's own that follows a world from anywhere."""
+"""Commands ``observe`` and ``show``: a node of one's own that follows a world from anywhere, or a recording of it."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import typer
 from agentworld_client.system_errors import LoopErrors, raise_open_files
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.cli.app import INTERRUPTED, NODE_DATA, Answer, OutputOption, app, command, typed_hash
+from agentworld_node.cli.commands import print_line
 from agentworld_node.cli.foreground import configure_logging
 from agentworld_node.cli.output import Output, console, errors, print_json, print_pairs
 
@@ -63,7 +64,8 @@ async def observe(
     """Watch a world from anywhere, trusting nothing but the hash of its genesis.
 
     Fetches the genesis from a peer, checks signatures and certificates, follows the world, and serves its state and
-    events like any node, for `agentworld follow --gateway` and all other commands that read. It takes no actions.
+    events like any node, for `agentworld follow --gateway` and all other commands that read. Its address shows the
+    world in a browser. It takes no actions.
     """
     # Late, because it brings the network in, which takes its time.
     from agentworld_node import observer
@@ -84,7 +86,7 @@ async def observe(
             if once:
                 report = await running.sync()
                 return Answer(dataclasses.asdict(report), lambda: _print_report(world, report))
-            errors.print(f"world {world} is served on {running.url}", markup=False)
+            errors.print(f"world {world} is served on {running.url}; see it there in a browser", markup=False)
             async for report in running.follow():
                 _print_head(report, output)
     except asyncio.CancelledError:
@@ -93,6 +95,40 @@ async def observe(
         error.field = _OPTIONS.get(error.field or "", error.field)
         raise
     return None
+
+
+@command(app)
+async def show(
+    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` or `World.export` has written.")],
+    *,
+    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
+    output: OutputOption = Output.table,
+) -> None:
+    """Look at an archive in a browser, on the page of a world, until Ctrl-C.
+
+    Every block is verified and executed again; the page is there at once, and follows.
+    """
+    from agentworld_node import recording  # late, as above
+
+    configure_logging("warning")
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(LoopErrors().handle)
+    if (task := asyncio.current_task()) is not None:
+        loop.add_signal_handler(signal.SIGTERM, task.cancel)
+
+    def ready(url: str) -> None:
+        if output is Output.json:
+            print_json({"gateway": url})
+        else:
+            print_line(f"see it in a browser, until Ctrl-C: {url}")
+
+    try:
+        await recording.show(recording.piped() if str(file) == "-" else recording.archived(file), port, ready)
+    except asyncio.CancelledError:
+        return
+    except AgentWorldError as error:
+        error.field = _OPTIONS.get(error.field or "", error.field)
+        raise
 
 
 def _print_head(report: SyncReport, output: Output) -> None:

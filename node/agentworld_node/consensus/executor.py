@@ -25,6 +25,7 @@ from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
 from agentworld_core.world.modules.sandbox import SandboxFault
 from agentworld_node.async_tools import SMALL_BYTES, offload
 from agentworld_node.consensus.beat_timer import BeatTimer
+from agentworld_node.hold import HeldTime
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.signer import NodeKeyring
 from agentworld_node.verification import ActionVerifier
@@ -84,12 +85,13 @@ class Executor:
     verifier: ActionVerifier
     waiting_directory: WaitingDirectory
     may_write: Callable[[], bool]
+    held: HeldTime = dataclasses.field(default_factory=HeldTime)
 
     def __post_init__(self) -> None:
         self._executions: dict[str, Execution] = {}
         self._validating: dict[str, asyncio.Future[None]] = {}
         self._early: list[WorldBlock] = []
-        self.beat = BeatTimer()
+        self.beat = BeatTimer(self.held)
         self._room: int | None = None
         """How many actions are tried in a block, where modules have used up what a step may cost: else each block would
         be made several times over."""
@@ -137,7 +139,7 @@ class Executor:
             attempt=round_.attempt,
             proposer_id=self.keyring.node_id,
             key_id=signer.key_id,
-            timestamp_ms=max(world_ms(chain), self.beat.due_ms),
+            timestamp_ms=self.beat.block_ms(chain),
         )
         directory = self.waiting_directory.get() if chain.pending is None else None
         if chain.renewal is not None:
@@ -238,7 +240,8 @@ class Executor:
         Such a block has no choice: it may not be before its parent. It may be later only with a beat that is due here
         too, so that one clock cannot lead a world ever further ahead.
         """
-        return block.timestamp_ms > max(unix_ms() + MAX_CLOCK_AHEAD_MS, self.ledger.chain.time_ms, self.beat.due_ms)
+        latest = max(unix_ms() + MAX_CLOCK_AHEAD_MS, self.ledger.chain.time_ms, self.beat.accepted_ms)
+        return block.timestamp_ms > latest
 
     def _keep(self, block_hash: str, execution: Execution) -> None:
         self._executions[block_hash] = execution

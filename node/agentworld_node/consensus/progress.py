@@ -71,6 +71,7 @@ class Progress:
             storage_full=self.ledger.full,
             behind=self.sync.behind(),
             ahead=self.executor.ahead,
+            paused=self.executor.held.now.paused,
         )
 
     def since_commit_ms(self) -> int | None:

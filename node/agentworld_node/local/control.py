@@ -45,6 +45,10 @@ class ControlClient:
         answer = await self._request("POST", "/v1/apply", {"documents": documents, "dry_run": dry_run})
         return Applied(tuple(Outcome(**item) for item in answer["outcomes"]), tuple(answer["notices"]))
 
+    async def time(self, wish: dict[str, Any]) -> dict[str, Any]:
+        """Holds time as ``TimeKeeper.change`` does, and returns how it goes then."""
+        return await self._request("POST", "/v1/time", wish)
+
     async def stop(self) -> None:
         """Asks the supervisor to stop everything; it does so after it has answered."""
         await self._request("POST", "/v1/stop")

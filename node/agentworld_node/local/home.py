@@ -11,6 +11,7 @@
     peers.json                    all nodes and where they listen
     gateway.json                  the port of the clients
     settings.json                 what all nodes follow while they run
+    time.json                     whether the world is paused, and how fast it runs
     secrets/                      what nodes need of Secrets, for the owner alone
     keys/<key>/                   a MembershipKey: g<n>.pem, and ring.json, what is known of the generations
     keys/identities/              a copy of each network identity
@@ -525,7 +526,7 @@ class WorldFolder:
 _DELETED = ".deleted"
 _MADE_HERE = re.compile(
     r"keys|nodes|revocations|secrets|unsigned|\.(world\.json|links)\..+"
-    r"|\.?(genesis\.cbor|next-directory\.cbor|renewal\.cbor|(lease|reconcile|peers|settings|gateway)\.json|supervisor\.(json|log|out))"
+    r"|\.?(genesis\.cbor|next-directory\.cbor|renewal\.cbor|(lease|reconcile|peers|settings|gateway|time)\.json|supervisor\.(json|log|out))"
     r"(\.(unusable|[0-9a-f]+))?"
 )
 """What a supervisor makes in the folder; a copy beside it, such as ``keys-old``, is a person's."""

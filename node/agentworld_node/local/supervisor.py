@@ -35,6 +35,7 @@ from agentworld_node.api.requests import Handler, errors_as_json, json_of
 from agentworld_node.local.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
 from agentworld_node.local.driver import WorldDriver
 from agentworld_node.local.fleet import Fleet
+from agentworld_node.local.holding import TimeKeeper
 from agentworld_node.local.home import WorldFolder, last_port
 from agentworld_node.local.manifests import Complaint, ConfigMap, Given, RefusedManifests, find_modules, parse_documents
 from agentworld_node.local.processes import LOOPBACK, bound_log, end_supervisors, is_free
@@ -70,6 +71,7 @@ class Supervisor:
         self._home = WorldFolder(folder)
         self._lock = Lock(self._home.folder)
         self._port = port
+        self.time = TimeKeeper(self._home.folder)
         self._on_state = on_state
         self._stopping = asyncio.Event()
         self._wake = asyncio.Event()
@@ -257,6 +259,8 @@ class Supervisor:
     async def _run_world(self, driver: WorldDriver, fleet: Fleet, control: ControlServer) -> None:
         try:
             url = await control.start()
+            with contextlib.suppress(OSError):  # of a full disk the pass tells
+                self.time.begin(url)
             while not self._stopping.is_set():
                 self._wake.clear()
                 await self._check_folder(fleet)
@@ -275,6 +279,7 @@ class Supervisor:
             await fleet.stop()
             if self._lock.is_held():
                 remove_record(self._home.folder)
+                self.time.end()
             await self._poller.close()
 
     async def _check_folder(self, fleet: Fleet) -> None:
@@ -348,7 +353,7 @@ def _expected(directory: Directory, topology: Topology) -> Directory:
 
 
 class ControlServer:
-    """Control endpoint of one supervisor: answers ``apply``, ``world`` and ``stop``."""
+    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time`` and ``stop``."""
 
     def __init__(self, supervisor: Supervisor):
         self.token = secrets.token_urlsafe(32)
@@ -364,9 +369,11 @@ class ControlServer:
             [
                 web.get("/v1/world", self._world),
                 web.post("/v1/apply", self._apply),
+                web.post("/v1/time", self._time),
                 web.post("/v1/stop", self._stop),
             ]
         )
+        app.on_response_prepare.append(self._let_page_read)
         self._runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=2)
         await self._runner.setup()
         await web.TCPSite(self._runner, LOOPBACK, 0).start()
@@ -380,9 +387,29 @@ class ControlServer:
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         given = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        if not hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode()):
+        has_token = hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode())
+        if not has_token and not self._is_of_page(request):
             raise Unauthorized("the token is missing or wrong", remedy="use the one in supervisor.json")
         return await handler(request)
+
+    def _is_of_page(self, request: web.Request) -> bool:
+        """True when the world's own page wants to hold time, in a browser of this machine.
+
+        No other site can make a browser name this origin. And who comes to the gateway from elsewhere, by a shared link
+        or a proxy, does not come to this port.
+        """
+        if request.path != "/v1/time":
+            return False
+        gateway = self._supervisor.state.gateway.removesuffix(":80")
+        return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
+
+    async def _let_page_read(self, request: web.Request, response: web.StreamResponse) -> None:
+        if self._is_of_page(request):
+            response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
+
+    async def _time(self, request: web.Request) -> web.Response:
+        wish = json_of(await request.read())
+        return web.json_response(await self._supervisor.time.change(wish, self._supervisor.state.gateway))
 
     async def _world(self, _request: web.Request) -> web.Response:
         return web.json_response(dataclasses.asdict(self._supervisor.state))

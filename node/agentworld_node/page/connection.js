@@ -33,6 +33,7 @@ export async function connect() {
       }
       genesis = status.genesis_hash;
       trust(genesis);
+      if (!status.roles.some((role) => role === "gateway" || role === "validator")) view.mayAct = false;
       view.me = await Myself.of(status.world_id, genesis);
       $("world").textContent = document.title = status.world_id;
     }

@@ -47,8 +47,8 @@ async def test_a_world_may_have_no_page(alone: MemoryWorld) -> None:
                 assert "spec.gateway.page" in (await response.json())["error"]["remedy"]
 
 
-async def test_a_node_that_is_no_gateway_says_what_it_is(alone: MemoryWorld) -> None:
-    (node,) = await alone.start("g0", roles=("observer",))
+async def test_a_node_without_a_state_says_what_it_is(alone: MemoryWorld) -> None:
+    (node,) = await alone.start("g0", roles=("storage",))
     async with aiohttp.ClientSession(node.url) as session, session.get("/") as response:
         assert (response.status, response.content_type) == (200, "text/plain")
         assert "g0 is no gateway of the world aurora" in await response.text()

@@ -1,0 +1,121 @@
+"""Command ``time``, and the keys of ``dev`` that do the same: pause, step and faster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+import termios
+import tty
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
+from agentworld_node.cli.local import folder_behind
+from agentworld_node.cli.output import Output, console, print_error
+from agentworld_node.local.control import ControlClient
+from agentworld_node.local.holding import SPEEDS
+from agentworld_node.local.record import running_supervisor
+
+KEYS = "keys: space pauses and goes on, s makes one step, + is faster, - is slower"
+TYPED_AHEAD = 4
+
+
+@command(app, "time")
+async def time_(
+    do: Annotated[
+        str | None, typer.Argument(metavar="pause|step|run", help="Without it, only say how time goes.")
+    ] = None,
+    speed: Annotated[
+        int | None, typer.Option("--speed", metavar="1|2|5|10", help="Let beats come so many times as fast.")
+    ] = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Pause a world of this machine, let it make one step, or let it run, also faster.
+
+    In a pause no beat comes, and agents wait with their actions. A step lets in what waits, and then one beat comes.
+    A world that is started again runs at its usual speed.
+    """
+    wish = {name: value for name, value in (("do", do), ("speed", speed)) if value is not None}
+    now = await _control(gateway).time(wish)
+    return Answer(now, lambda: console.print(_in_words(now)))
+
+
+def _control(gateway: str) -> ControlClient:
+    folder = folder_behind(gateway)
+    if folder is None:
+        says = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
+        raise NotAvailable(says, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
+    return ControlClient(running_supervisor(folder))
+
+
+def _in_words(now: Mapping[str, Any]) -> str:
+    fast = "" if now["speed"] == 1 else f"{now['speed']} times as fast"
+    if now["paused"]:
+        at = "" if now["beat"] is None else f" after beat {now['beat']}"
+        return f"the world is paused{at}{fast and f'; it will run {fast}'}"
+    if fast and now["beat"] is None:
+        return f"the world runs; beats would come {fast}, but no rule listens to them"
+    return f"the world runs {fast or 'at its usual speed'}"
+
+
+async def follow_keys(gateway: str) -> None:
+    """Holds time as the keys of the terminal say, for ever; does nothing where there is none, or in the background."""
+    pressed = asyncio.Queue[bytes](TYPED_AHEAD)
+    if not (sys.stdin and sys.stdin.isatty() and _is_in_front(sys.stdin.fileno())):
+        await asyncio.Future()
+    with _single_keys(sys.stdin.fileno(), pressed):
+        console.print(KEYS, style="dim")
+        while True:
+            key = await pressed.get()
+            try:
+                control = _control(gateway)
+                if wish := _wish_of(key, await control.time({})):
+                    console.print(_in_words(await control.time(wish)), style="cyan")
+            except AgentWorldError as error:
+                print_error(error, Output.table)
+
+
+def _wish_of(key: bytes, now: Mapping[str, Any]) -> dict[str, Any] | None:
+    place = SPEEDS.index(now["speed"])
+    wishes: dict[bytes, dict[str, Any]] = {
+        b" ": {"do": "run" if now["paused"] else "pause"},
+        b"s": {"do": "step"},
+        b"+": {"speed": SPEEDS[min(place + 1, len(SPEEDS) - 1)]},
+        b"-": {"speed": SPEEDS[max(place - 1, 0)]},
+    }
+    return wishes.get(key)
+
+
+def _is_in_front(terminal: int) -> bool:
+    """False for a job in the background, which the system would stop when it touches the terminal."""
+    try:
+        return os.tcgetpgrp(terminal) == os.getpgrp()
+    except OSError:  # it is not the terminal of this process
+        return False
+
+
+@contextlib.contextmanager
+def _single_keys(terminal: int, pressed: asyncio.Queue[bytes]) -> Iterator[None]:
+    """Puts each key into the queue as it is pressed, without showing it; Ctrl-C stays what it is."""
+    loop, before = asyncio.get_running_loop(), termios.tcgetattr(terminal)
+
+    def take() -> None:
+        key = os.read(terminal, 1) if _is_in_front(terminal) else b""
+        if not key:  # the terminal has gone, or is the shell's again
+            loop.remove_reader(terminal)
+        elif not pressed.full():  # of a key that is held down
+            pressed.put_nowait(key)
+
+    tty.setcbreak(terminal)
+    loop.add_reader(terminal, take)
+    try:
+        yield
+    finally:
+        loop.remove_reader(terminal)
+        if _is_in_front(terminal):
+            termios.tcsetattr(terminal, termios.TCSAFLUSH, before)

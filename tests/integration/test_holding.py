@@ -1,0 +1,210 @@
+"""Pause, step and faster in real worlds of this machine: by the command, the keys of ``dev``, and the page."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pty
+import subprocess
+import termios
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from agentworld_client.clock import unix_ms
+from agentworld_client.errors import GatewayError
+from agentworld_client.gateway import GatewayClient
+from agentworld_sandbox.scripts import build_script
+from tests.browser import Chromium, Firefox, Page, page
+from tests.integration.worlds import CLI, LocalWorld, run_cli, until, verify, world
+
+pytestmark = pytest.mark.integration
+
+INN = "from agentworld import *\n@every_beat()\ndef ask(inn):\n    emit('inn.asks', fee=1)\n"
+
+
+def inn(folder: Path, validators: int = 1, beat: str = "1s") -> LocalWorld:
+    artifact = {"configMapKeyRef": {"name": "inn", "key": "inn.wasm"}}
+    modules = [{"moduleId": "inn", "version": "1.0.0", "artifact": artifact}]
+    local = LocalWorld(folder, world(validators, genesis={"modules": modules, "beat": beat}))
+    code, manifest = build_script("inn.py", INN.encode())
+    beside = folder / "manifests" / "inn"
+    beside.mkdir()
+    (beside / "inn.wasm").write_bytes(code)
+    (beside / "manifest.json").write_text(json.dumps(manifest))
+    return local
+
+
+async def beats_pass(client: GatewayClient, count: int) -> None:
+    goal = (await client.time())["beat"] + count
+
+    async def look() -> bool:
+        return (await client.time())["beat"] >= goal
+
+    await until(look, f"beat {goal} has come")
+
+
+async def head(client: GatewayClient) -> dict[str, Any]:
+    return (await client.status())["head"]
+
+
+async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with inn(tmp_path, 4) as local:
+        gateway = (await local.up()).gateway
+        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+            await ada.register()
+            client = ada.client
+            beat = (await local.control().time({"do": "step"}))["beat"]
+            before = await head(client)
+
+            client.patience = 2  # far less than the pause takes
+            walking = asyncio.create_task(ada.act("agent.move", to=[3, 4]))
+            async with GatewayClient(gateway, patience=0) as hasty:
+                for _ in range(3):  # longer than it takes to be called stalled
+                    with pytest.raises(GatewayError, match=r"paused.*agentworld time run"):
+                        await hasty.submit([ada.agent.act("agent.move", {"to": [9, 9]})])
+            assert not walking.done()
+            assert caplog.text.count("the world is paused; actions wait") == 1
+            assert await head(client) == before
+            for name in local.validators():
+                async with local.client(name) as node:
+                    verdict = (await node.consensus())["verdict"]
+                assert (verdict["stalled"], verdict["message"][:6]) == (False, "paused")
+            assert not (await local.control().world()).problems
+
+            stepped = await run_cli("time", "step", "--gateway", gateway)
+            assert stepped.stdout == f"the world is paused after beat {beat + 1}\n", stepped.stderr
+            assert (await walking).ok
+            assert (await head(client))["time_ms"] == (await client.value("beat"))["due_ms"] - 1000
+            assert (await head(client))["time_ms"] <= before["time_ms"] + 1000, "a step is one beat of time"
+
+            client.patience = 60
+            walking = asyncio.create_task(ada.act("agent.move", to=[5, 6]))
+            await local.down()
+            await local.up()
+            assert (await walking).ok, "a world that is started again runs"
+            await beats_pass(client, 1)
+        await verify(gateway, "--replay")
+
+
+async def test_a_fast_world_gets_ahead_of_the_clock_and_goes_on_from_there(tmp_path: Path) -> None:
+    async with inn(tmp_path, 4, beat="5s") as local:
+        gateway = (await local.up()).gateway
+        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+            await ada.register()
+            fast = await run_cli("time", "--speed", "10", "--gateway", gateway)
+            assert fast.stdout == "the world runs 10 times as fast\n", fast.stderr
+
+            async def is_ahead() -> bool:
+                await ada.act("agent.move", to=[1, 1])  # which must not put beats off
+                return (await head(ada.client))["time_ms"] > unix_ms() + 80_000
+
+            await until(is_ahead, "it is further ahead than clocks may differ")
+            assert "ahead of this node's clock" not in local.logs()
+            await local.down()
+            await local.up()
+            assert (await ada.client.time())["speed"] == 1
+            beat = (await ada.client.time())["beat"]
+
+            async def has_beat() -> bool:
+                await ada.act("agent.move", to=[2, 2])
+                return (await ada.client.time())["beat"] > beat
+
+            await until(has_beat, "a beat has come among the actions")
+        await verify(gateway, "--replay")
+
+
+async def test_only_the_own_page_and_the_token_hold_time(tmp_path: Path) -> None:
+    async with LocalWorld(tmp_path, world(1)) as local, aiohttp.ClientSession() as session:
+        gateway = (await local.up()).gateway
+        async with GatewayClient(gateway) as client:
+            control = (await client.time())["control"]
+
+            async def post(url: str, origin: str | None, wish: object) -> tuple[int, str | None]:
+                async with session.post(url, json=wish, headers={"Origin": origin} if origin else {}) as answer:
+                    return answer.status, answer.headers.get("Access-Control-Allow-Origin")
+
+            pause = {"do": "pause"}
+            for origin in (None, "null", "https://example.org", "http://127.0.0.1:1", f"{gateway}.example.org"):
+                assert await post(f"{control}/v1/time", origin, pause) == (403, None)
+            assert await post(f"{control}/v1/stop", gateway, {}) == (403, None)
+            assert await post(f"{gateway}/v1/time", gateway, pause) == (405, None), "all that a proxy reaches"
+            for wrong in ([], {"do": "fly"}, {"do": []}, {"speed": 3}, {"speed": True}, {"speed": 2.0}, {"more": 1}):
+                assert await post(f"{control}/v1/time", gateway, wrong) == (400, gateway)
+            assert not (await client.time())["paused"]
+            by_name = gateway.replace("127.0.0.1", "localhost")
+            assert await post(f"{control}/v1/time", by_name, {"do": "step"}) == (200, by_name)
+            assert (await client.time())["paused"]
+        wrong = await run_cli("time", "fly", "--gateway", gateway)
+        assert (wrong.returncode, "pause, step, run" in wrong.stderr) == (1, True), wrong.stderr
+    nowhere = await run_cli("time", "pause", "--gateway", gateway)
+    assert (nowhere.returncode, "on this machine" in nowhere.stderr) == (1, True), nowhere.stderr
+
+
+@pytest.mark.parametrize("browser", [Chromium, Firefox])
+async def test_the_page_holds_time(tmp_path: Path, browser: type[Page]) -> None:
+    async with page(tmp_path, browser) as seen, inn(tmp_path) as local:
+        gateway = (await local.up()).gateway
+        await seen.open(f"{gateway}/")
+        await seen.click("#pause", "Pause world")
+        await seen.shows("#pace", "Paused after beat")
+        beat = (await local.control().time({"do": "step"}))["beat"]
+        await seen.shows("#pace", f"Paused after beat {beat}")
+        await seen.click("#step")
+        await seen.shows("#pace", f"Paused after beat {beat + 1}")
+        await seen.run("{ faster.value = 5; faster.dispatchEvent(new Event('change')); }")
+        await seen.click("#pause", "Resume world")
+        await seen.shows("#pace", "5 times as fast")
+        assert not seen.problems
+
+
+async def test_the_keys_of_dev_hold_time_and_a_save_counts_in_a_pause(tmp_path: Path) -> None:
+    rules = tmp_path / "inn.py"
+    rules.write_text(INN)
+    ours, its = pty.openpty()
+    os.set_blocking(ours, False)
+    usual, screen = termios.tcgetattr(its), bytearray()
+    env = {name: value for name, value in os.environ.items() if not name.startswith("AGENTWORLD_")}
+    env |= {"XDG_DATA_HOME": str(tmp_path / "share"), "NO_COLOR": "1"}
+    words = ["setsid", "--ctty", *CLI, "dev", str(rules)]
+    process = await asyncio.to_thread(subprocess.Popen, words, stdin=its, stdout=its, stderr=its, env=env)
+
+    async def says(text: str, *, after: bytes = b"") -> None:
+        async def look() -> bool:
+            try:
+                screen.extend(os.read(ours, 65536))
+            except BlockingIOError:
+                assert process.poll() is None, screen.decode()
+            return text.encode() in screen
+
+        os.write(ours, after)
+        await until(look, f"it says {text!r}")
+
+    try:
+        await says("space pauses")
+        await says('inn.asks {"fee": 1}')
+        await says("the world is paused after beat", after=b" ")
+        rules.write_text(INN.replace("fee=1", "fee=2"))
+        await says("inn 1.0.1 is in force")
+        assert b'{"fee": 2}' not in screen
+        await says('inn.asks {"fee": 2}', after=b"s")
+        await says("it will run 2 times as fast", after=b"+")
+        await says("the world runs 2 times as fast", after=b" ")
+        await says("the world runs at its usual speed", after=b"-")
+        screen.clear()
+        await says("the world is paused", after=b" ")
+        os.write(ours, b"\x03")
+        assert await asyncio.to_thread(process.wait, 60) == 0
+        assert termios.tcgetattr(ours) == usual
+    finally:
+        process.terminate()
+        await asyncio.to_thread(process.wait, 60)
+        os.close(ours)
+        os.close(its)

@@ -1,0 +1,148 @@
+"""A world in a program, its archive, and a world that is observed, on the page in a real browser."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import pty
+import signal
+import socket
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from agentworld.world import World
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.errors import NotAvailable
+from agentworld_node.cli.world_view import watching
+from tests.browser import Chromium, page
+from tests.integration.worlds import CLI, LocalWorld, run_cli, until, world
+
+pytestmark = pytest.mark.integration
+
+POND = """from agentworld import *
+start({"frogs": 0})
+@every_beat()
+def grow(pond):
+    pond["frogs"] += 1
+"""
+
+
+def pond(folder: Path, *, native: bool = False) -> World:
+    (folder / "pond.py").write_text(POND)
+    return World([folder / "pond.py"], native=native)
+
+
+@contextlib.asynccontextmanager
+async def running(*words: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(*CLI, *words, stdout=pipe, stderr=pipe)
+    try:
+        yield process
+    finally:
+        process.terminate()
+        await process.communicate()
+
+
+async def has_all(url: str, run: World) -> None:
+    async with GatewayClient(url) as client:
+
+        async def look() -> bool:
+            return (await client.status())["head"]["state_root"] == run.state_root
+
+        await until(look, "the page has the last block")
+
+
+@pytest.mark.parametrize("native", [False, True])
+async def test_a_run_is_seen_while_it_runs(tmp_path: Path, capfd: pytest.CaptureFixture[str], native: bool) -> None:
+    run = pond(tmp_path, native=native)
+    ada = run.agent("ada")
+    with contextlib.closing(run.show()) as shown:
+        assert f"see the world world in a browser: {shown.url}\n" in capfd.readouterr().err
+        async with page(tmp_path, Chromium) as seen:
+            await seen.open(shown.url)
+            await seen.shows("#pace", "A recording")
+            await seen.shows("body", "ada")
+            for place in range(300):
+                run.step([ada.action("agent.move", to=[place, 1])], ms=1000)
+            await has_all(shown.url, run)
+            await seen.shows("#when", "Block 301")
+            await seen.shows("#modules", "300")
+            await seen.put("#height", 124)
+            await seen.shows("#modules", "123")
+            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
+            assert not seen.problems
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", int(shown.url.rpartition(":")[2])))
+
+
+def test_a_port_that_is_taken_is_said(capfd: pytest.CaptureFixture[str]) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(NotAvailable, match="cannot be shown"):
+        World().show(port=taken.getsockname()[1])
+    assert "cannot listen" in capfd.readouterr().err
+
+
+async def test_the_page_of_a_script_in_a_terminal_stays_until_ctrl_c(tmp_path: Path) -> None:
+    ours, its = pty.openpty()
+    script = "from agentworld.world import World\nworld = World()\nworld.show()\nworld.agent('ada')"
+    env = {**os.environ, "TMPDIR": str(tmp_path)}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", script, stdin=its, stdout=its, stderr=asyncio.subprocess.PIPE, env=env
+    )
+    try:
+        while b"stays until Ctrl-C" not in (line := await process.stderr.readline()):
+            assert line
+        same = World()
+        same.agent("ada")
+        await has_all(line.decode().split()[4], same)
+    finally:
+        process.send_signal(signal.SIGINT)
+        _, rest = await process.communicate()
+        os.close(ours)
+        os.close(its)
+    assert (process.returncode, rest, os.listdir(tmp_path)) == (0, b"", [])
+
+
+async def test_an_archive_is_shown_and_one_that_is_wrong_is_not(tmp_path: Path) -> None:
+    run, archive = pond(tmp_path), tmp_path / "run.tar"
+    run.agent("ada")
+    run.step(ms=70_000)
+    run.export(archive)
+    async with running("show", str(archive), "--output", "json") as process:
+        url = json.loads(await process.stdout.readline())["gateway"]
+        await has_all(url, run)
+        async with GatewayClient(url) as client:
+            assert (await client.consensus())["verdict"]["state"] == "Idle", "it waits for no beat"
+        refused = await run_cli("submit", "--gateway", url, "--key", key_file(tmp_path), "agent.register", "{}")
+        assert "takes no actions" in refused.stdout + refused.stderr
+    assert process.returncode == 0
+
+    archive.write_bytes(archive.read_bytes()[:-20_000])
+    for wrong in (archive, tmp_path / "pond.py", tmp_path / "none.tar", "-"):
+        failed = await run_cli("show", str(wrong), typed="no recording")
+        assert (failed.returncode, failed.stderr[:7], "unexpected" in failed.stderr) == (1, "error (", False), wrong
+
+
+def key_file(folder: Path) -> str:
+    keys.save(keys.generate(), folder / "bob.pem")
+    return str(folder / "bob.pem")
+
+
+@pytest.mark.parametrize("more", [[], ["--replay"]])
+async def test_the_address_of_an_observer_shows_the_world(tmp_path: Path, more: list[str]) -> None:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        state = await local.up()
+        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+            await ada.register()
+        async with running(*watching(state).split()[1:], *more) as process:
+            while b"is served on" not in (line := await process.stderr.readline()):
+                assert line
+            await seen.open(line.decode().partition(";")[0].split()[-1])
+            await seen.shows("#events", "ada")
+            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
