@@ -607,7 +607,7 @@ async function ask(address, accept, { headers = {}, ...options } = {}) {
     const { error, status } = (await response.json().catch(() => null)) ?? {};
     const waits = status === "pooled" && "not in a block yet; it may still come";
     const says = error ? inWords(error) : waits || `the gateway answers ${response.status}`;
-    if (says !== before) [before, times] = [says, 0]; // something goes on there
+    if (says !== before || error?.code === "paused") [before, times] = [says, 0]; // something goes on there
     if (!error?.retry_after_ms || times === REPEATED) throw new GatewayError(says, error);
     await pause(error.retry_after_ms);
   }

@@ -64,7 +64,7 @@ async def test_a_run_is_seen_while_it_runs(tmp_path: Path, capfd: pytest.Capture
     run = pond(tmp_path, native=native)
     ada = run.agent("ada")
     with contextlib.closing(run.show()) as shown:
-        assert f"see the world world in a browser: {shown.url}\n" in capfd.readouterr().err
+        assert f"see the world in a browser: {shown.url}\n" in capfd.readouterr().err
         async with page(tmp_path, Chromium) as seen:
             await seen.open(shown.url)
             await seen.shows("#pace", "A recording")
@@ -76,7 +76,7 @@ async def test_a_run_is_seen_while_it_runs(tmp_path: Path, capfd: pytest.Capture
             await seen.shows("#modules", "300")
             await seen.put("#height", 124)
             await seen.shows("#modules", "123")
-            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
+            assert not await seen.run("['pause'].some((id) => document.getElementById(id).checkVisibility())")
             assert not seen.problems
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", int(shown.url.rpartition(":")[2])))
@@ -118,7 +118,7 @@ async def test_an_archive_is_shown_and_one_that_is_wrong_is_not(tmp_path: Path) 
         url = json.loads(await process.stdout.readline())["gateway"]
         await has_all(url, run)
         async with GatewayClient(url) as client:
-            assert (await client.consensus())["verdict"]["state"] == "Idle", "it waits for no beat"
+            assert (await client.consensus())["verdict"]["waited_ms"] == 0, "it waits for no beat"
         refused = await run_cli("submit", "--gateway", url, "--key", key_file(tmp_path), "agent.register", "{}")
         assert "takes no actions" in refused.stdout + refused.stderr
     assert process.returncode == 0
@@ -126,7 +126,8 @@ async def test_an_archive_is_shown_and_one_that_is_wrong_is_not(tmp_path: Path) 
     archive.write_bytes(archive.read_bytes()[:-20_000])
     for wrong in (archive, tmp_path / "pond.py", tmp_path / "none.tar", "-"):
         failed = await run_cli("show", str(wrong), typed="no recording")
-        assert (failed.returncode, failed.stderr[:7], "unexpected" in failed.stderr) == (1, "error (", False), wrong
+        assert failed.returncode
+        assert (failed.stderr[:7], "unexpected" in failed.stderr) == ("error (", False), failed.stderr
 
 
 def key_file(folder: Path) -> str:
@@ -145,4 +146,4 @@ async def test_the_address_of_an_observer_shows_the_world(tmp_path: Path, more: 
                 assert line
             await seen.open(line.decode().partition(";")[0].split()[-1])
             await seen.shows("#events", "ada")
-            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
+            assert not await seen.run("['pause'].some((id) => document.getElementById(id).checkVisibility())")

@@ -13,7 +13,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_core.errors import AgentWorldError, NotAvailable
+from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
 from agentworld_node.cli.local import folder_behind
 from agentworld_node.cli.output import Output, console, print_error
@@ -49,7 +49,7 @@ def _control(gateway: str) -> ControlClient:
     folder = folder_behind(gateway)
     if folder is None:
         says = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
-        raise NotAvailable(says, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
+        raise InvalidField(says, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
     return ControlClient(running_supervisor(folder))
 
 

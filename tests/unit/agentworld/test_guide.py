@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 GUIDE = (Path(__file__).parents[3] / "docs" / "testing-worlds.md").read_text(encoding="utf-8")
-RULES, TEST, AGENTS, EXPERIMENT, FUTURES, TRAINING = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+RULES, TEST, AGENTS, WATCHED, EXPERIMENT, FUTURES, TRAINING = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 
 
 @pytest.fixture(autouse=True)
@@ -33,6 +33,11 @@ def test_the_tests_pass():
 def test_the_agents_come_to_the_printed_end(capsys):
     run(AGENTS)
     assert f"    {capsys.readouterr().out}" in GUIDE
+
+
+def test_the_run_that_is_watched_leaves_its_archive():
+    run(WATCHED)["page"].close()
+    assert Path("run.tar").exists()
 
 
 def test_the_experiment_has_the_printed_results():
