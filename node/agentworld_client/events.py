@@ -9,6 +9,7 @@ from typing import Any
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
+from agentworld_core.ids import check_id
 from agentworld_core.world.modules.apply import MODULE_EMITTED, MODULE_STATE_UPDATED
 from agentworld_core.world.modules.documents import kind_matches
 
@@ -93,6 +94,10 @@ class EventFilter:
 
     kinds: tuple[str, ...] = ()
     agent: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.agent is not None:  # or its events would be waited for for ever
+            check_id(self.agent, field="agent")
 
     @classmethod
     def of(cls, kinds: str, agent: str | None) -> EventFilter:

@@ -20,6 +20,7 @@ from agentworld_node.api.limits import (
     MAX_FILTER_CHARACTERS,
     MAX_HEIGHT,
     ApiLimits,
+    Unsent,
 )
 from agentworld_node.api.requests import JSON, integer, number, packed, takes_gzip
 from agentworld_node.ledger.ledger import Ledger
@@ -47,9 +48,8 @@ async def answer_events(
     to = integer(request, "to", MAX_HEIGHT, 1, MAX_HEIGHT)
     if to < start:
         raise InvalidField(f"is before the first height, {start}", field="to", value=to)
-    for name in ("kind", "agent"):
-        if len(request.query.get(name, "")) > MAX_FILTER_CHARACTERS:
-            raise InvalidField(f"has more than {MAX_FILTER_CHARACTERS} characters", field=name)
+    if len(request.query.get("kind", "")) > MAX_FILTER_CHARACTERS:
+        raise InvalidField(f"has more than {MAX_FILTER_CHARACTERS} characters", field="kind")
     wanted = EventFilter.of(request.query.get("kind", ""), request.query.get("agent"))
     last = request.headers.get("Last-Event-ID")
     if last:
@@ -63,10 +63,11 @@ async def answer_events(
         with limits.stream(request):
             return await _list(request, node, start, to, wanted)
     # A compressor takes five times the memory of all the rest of a stream, and there may be thousands of these.
-    stream = _Stream(request, packs=wanted.agent is None and takes_gzip(request))
+    of_agent = wanted.agent is not None
+    stream = _Stream(request, limits.unsent if of_agent else None, packs=not of_agent and takes_gzip(request))
     if request.method == "HEAD":
         return stream.response
-    with limits.stream(request, of_agent=wanted.agent is not None):
+    with limits.stream(request, of_agent=of_agent):
         await stream.response.prepare(request)
         try:
             await _stream_blocks(stream, node, followers, start, to, wanted)
@@ -138,8 +139,8 @@ def _read_own(
 class _Stream:
     """Answer to one client, compressed where it ``packs``."""
 
-    def __init__(self, request: web.Request, *, packs: bool):
-        self.request = request
+    def __init__(self, request: web.Request, unsent: Unsent | None, *, packs: bool):
+        self.request, self._unsent = request, unsent
         # The second is for nginx, which would hold events back until it has a buffer full of them.
         self.response = web.StreamResponse(headers={"Content-Type": SSE, "X-Accel-Buffering": "no"})
         self._packer = None
@@ -154,6 +155,8 @@ class _Stream:
         """Sends something at once. It waits for a slow client, which thereby holds up only itself."""
         if self._packer is not None:
             text = await asyncio.to_thread(_pack, self._packer, text)
+        if self._unsent is not None and self.request.transport is not None:
+            self._unsent.add(self.request.transport, len(text))
         await self.response.write(text)
         self._written = asyncio.get_running_loop().time()
 
@@ -205,7 +208,9 @@ async def _stream_blocks(
                 if stream.is_closed():
                     return
                 some, follower.found = follower.found, []
+                follower.is_sending = True
                 await stream.send(some, passed=followers.passed(follower))
+                follower.is_sending = False
         if follower.found:  # what came while it was being sent something
             await stream.send(follower.found, passed=0)
         height = follower.next

@@ -80,8 +80,8 @@ class Follower:
     def __init__(self, wanted: EventFilter, start: int, to: int, has_left: Callable[[], bool]):
         self.wanted, self.next, self.to, self.has_left = wanted, start, to, has_left
         self.found: list[tuple[int, bytes]] = []
-        self.is_behind = False
-        """True when it has to read for itself from ``next`` on."""
+        self.is_sending = self.is_behind = False
+        """True while it waits for its client, and when it has to read for itself from ``next`` on."""
         self.news = asyncio.Event()
         self.woken = time.monotonic()
 
@@ -89,7 +89,8 @@ class Follower:
         """Takes in a new block, None when that cannot be read."""
         if self.is_behind or not self.next <= height <= self.to:
             return
-        if block is None or sum(len(text) for _, text in self.found) > MAX_WAITING_BYTES:
+        is_stalled = self.is_sending and self.wanted.agent is not None  # nothing is kept for thousands of these
+        if block is None or is_stalled or sum(len(text) for _, text in self.found) > MAX_WAITING_BYTES:
             self.is_behind = True
         else:
             self.next, text = height + 1, block.of(self.wanted)

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import socket
 import struct
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -27,6 +27,8 @@ BODIES_AT_ONCE = 64
 STREAMS_AT_ONCE = 512
 AGENTS_AT_ONCE = 10_000
 """Streams of what concerns one agent: each takes 16 KiB, and nothing for blocks without such events."""
+MAX_UNSENT_BYTES = 64 * 1024 * 1024
+"""Of all these streams together."""
 LOOKUPS_AT_ONCE = 4
 PAST_AT_ONCE = 16
 MAX_BLOCKS = 256
@@ -64,6 +66,25 @@ class Places:
             self._taken += Counter()  # keeps only who has some
 
 
+class Unsent:
+    """Bounds what clients have not taken yet, by closing the connections that have had it for longest."""
+
+    def __init__(self) -> None:
+        self._sizes = OrderedDict[asyncio.Transport, int]()  # what each had at its last write, and so has at most
+        self._total = 0
+
+    def add(self, transport: asyncio.Transport, size: int) -> None:
+        """Makes room for so many bytes."""
+        size += transport.get_write_buffer_size()
+        self._total += size - self._sizes.pop(transport, 0)
+        while self._sizes and (self._total > MAX_UNSENT_BYTES or len(self._sizes) > AGENTS_AT_ONCE):
+            oldest, had = self._sizes.popitem(last=False)
+            self._total -= had
+            if oldest.get_write_buffer_size():
+                oldest.abort()
+        self._sizes[transport] = size
+
+
 class ApiLimits:
     """Counts what is under way at one node."""
 
@@ -73,6 +94,7 @@ class ApiLimits:
         self._agents = Places("streams of agents are open")
         self._lookups = Places("questions to all peers are under way")
         self._past = Places("states of the past are being looked up")
+        self.unsent = Unsent()
 
     async def body(self, request: web.Request) -> bytes:
         """Returns the body of a request; raises TimedOut for a slow one, and Busy when too many are being read."""

@@ -198,8 +198,10 @@ class TestEvents:
             assert [line for line in (await response.text()).split("\n") if line.startswith("id: ")] == ["id: 4"]
         assert error_of(await http.get("/v1/events?kind=*.moved")) == (400, "invalid_field", "kind")
         many = ",".join(chr(0x4E00 + number) for number in range(500))  # as many as the query may have
-        for query in (f"kind={many}", "agent=%ED%A0%80", "kind=%ED%A0%80,%FF", "agent=%00"):
+        for query in (f"kind={many}", "kind=%ED%A0%80,%FF"):
             assert await self.listed(http, query) == ([], None), query
+        for name in ("Ada", "%ED%A0%80", "%00", "a" * 2000):
+            assert error_of(await http.get(f"/v1/events?agent={name}")) == (400, "invalid_field", "agent")
 
     @pytest.mark.parametrize("accept", ["application/json", "text/event-stream"])
     async def test_answers_are_compressed_for_who_takes_that(self, http: Http, accept: str) -> None:
