@@ -30,7 +30,7 @@ from agentworld_core.world.modules.apply import (
     MODULE_STATE_UPDATED,
     RULE_DECIDED,
 )
-from agentworld_core.world.state import AgentCount, newcomers
+from agentworld_core.world.state import MAIL_MAKES_ROOM, AgentCount, RulesRecord, newcomers
 
 NEAR, NEWS, MODULES, ROWS = 3, 3, 4, 8
 """How many agents, events and modules a look shows, and how many rows a page of a table."""
@@ -39,7 +39,7 @@ LINE = 120
 MAIL = 1100
 """Characters for a message, which is so shown whole unless it is full of escapes."""
 KEPT = 128
-"""Messages that wait for a model. Older ones are cleared unread, or its mailbox would take no more."""
+"""Messages that wait for a model. Half of a mailbox, so that those it has read are still there to be cleared."""
 EVERYBODY = 1_000_000
 
 _SWITCHED = ("module.activated", "module.deactivated", "module.rolled_back")
@@ -91,7 +91,7 @@ class Watch:
     def __init__(self, agents: Sequence[ConnectedAgent]):
         self.client = agents[0].client
         self.players = {agent.id: Player(agent, self) for agent in agents}
-        self.height = 0
+        self.height = self.rules = 0
         self.places: dict[str, list[int]] = {}
         self.helpers: set[str] = set()
         self.description: dict[str, Any] = {}
@@ -104,6 +104,7 @@ class Watch:
         count = await self.client.value(AgentCount.key().decode())
         spots = newcomers(None if count is None else AgentCount.from_value(count), 0, 0)
         await asyncio.gather(*(player.me.register(*next(spots)) for player in self.players.values()))
+        self.rules = RulesRecord.from_value(await self.client.value(RulesRecord.KEY) or {"number": 0}).number
         tip = await self.client.tip()
         self.height = 0 if tip is None else tip.height
         for entry in await self.client.state_entries("agent/", most=EVERYBODY):
@@ -185,7 +186,7 @@ class Player:
         self._mail: dict[int, Event] = {}
         self._heard = self._cleared = 0
         """Up to which number messages are done with, and up to which they have left the mailbox."""
-        self.has_heard = asyncio.Event()
+        self.has_heard, self._tidying = asyncio.Event(), asyncio.Lock()
         self._lost = self._seen = 0
         self._news, self._caused = deque[Event](maxlen=256), deque[Event](maxlen=256)
 
@@ -205,11 +206,12 @@ class Player:
             self._mail[said["sequence"]] = event
             if len(self._mail) > KEPT:
                 self._lost += 1
-                self._next_mail()
+                self._next_mail(clear=self._watch.rules < MAIL_MAKES_ROOM)  # or its mailbox would take no more
 
-    def _next_mail(self) -> Event:
+    def _next_mail(self, *, clear: bool = True) -> Event:
         self._heard = min(self._mail)
-        self.has_heard.set()
+        if clear:
+            self.has_heard.set()
         return self._mail.pop(self._heard)
 
     async def look(self) -> str:
@@ -283,6 +285,7 @@ class Player:
     async def tidy(self) -> None:
         """Takes the messages that it is done with out of its mailbox."""
         self.has_heard.clear()
-        if (heard := self._heard) > self._cleared:
-            await self.me.clear_mailbox(heard)
-            self._cleared = max(self._cleared, heard)
+        async with self._tidying:  # the second of two actions would be refused
+            if (heard := self._heard) > self._cleared:
+                await self.me.clear_mailbox(heard)
+                self._cleared = max(self._cleared, heard)

@@ -29,7 +29,8 @@ from agentworld_client.records import Record, is_record
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
-from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR, MESSAGE_SEND
+from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR, MAX_MESSAGE_BYTES, MESSAGE_SEND
+from agentworld_core.world.modules.documents import check_size
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
 from agentworld_core.world.payloads import refusal
 
@@ -123,13 +124,14 @@ class WorldServer(Server[Any]):
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Ends what goes on by itself, and brings into the ledger what is left of it."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        """Brings into the ledger what is left, and ends what goes on by itself."""
         last = [one.seal() for one in self._records.values()] + [one.tidy() for one in self._watch.players.values()]
-        for failure in filter(None, await asyncio.gather(*last, return_exceptions=True)):
-            raise failure
+        try:
+            await _all(last)
+        finally:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _rules_changed(self) -> None:
         if (tools := tools_of(self._watch)) != self._tools:
@@ -193,6 +195,7 @@ class WorldServer(Server[Any]):
         if tool in _SENSES:
             return {"answer": await getattr(player, tool)(**given)}
         if tool == "speak":
+            check_size(given["text"], "text", MAX_MESSAGE_BYTES)
             kind, given = MESSAGE_SEND, {"to": given["to"], "body": given["text"]}
         elif tool == "act":
             kind, given = given["kind"], given.get("payload", {})
@@ -253,6 +256,12 @@ def _says(text: str, *, is_error: bool) -> CallToolResult:
     return CallToolResult(content=[TextContent(type="text", text=text)], is_error=is_error)
 
 
+async def _all(work: Sequence[Awaitable[None]]) -> None:
+    """Lets all come to its end, and then raises the first error."""
+    for failure in filter(None, await asyncio.gather(*work, return_exceptions=True)):
+        raise failure
+
+
 async def _again(pause: Callable[[], Awaitable[Any]], work: Callable[[], Awaitable[None]]) -> None:
     while True:
         await pause()
@@ -300,9 +309,7 @@ async def serving(
             records[me.id] = Record(Path(record or "", f"{me.id}.jsonl"), me)
             files.callback(records[me.id].close)
         facts = {"height": watch.height, "model": model, "instructions": INSTRUCTIONS}
-        begun = await asyncio.gather(*(one.begin(**facts) for one in records.values()), return_exceptions=True)
-        for failure in filter(None, begun):
-            raise failure
+        await _all([one.begin(**facts) for one in records.values()])
         server = WorldServer(watch, records, limit)
         try:
             yield server

@@ -18,8 +18,9 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.documents import document
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.system_errors import reason_of
 from agentworld_core.codec import Value, decode_value
-from agentworld_core.errors import HashMismatch, InvalidField, NotFound, WrongWorld
+from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE
@@ -37,8 +38,12 @@ class Record:
 
     def __init__(self, path: Path, me: ConnectedAgent):
         self.path, self._me = path, me
-        path.parent.mkdir(parents=True, exist_ok=True)
-        self._file = open(path, "a+b", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            self._file = open(path, "a+b", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
+        except OSError as error:
+            says, remedy = f"cannot be written: {reason_of(error)}", "name a folder, which gets a file for each agent"
+            raise InvalidField(says, field="record", value=path, remedy=remedy) from None
         self._hash, self._lines, self._sealed, self._object = blake3(), 0, 0, ""
 
     async def begin(self, **facts: Any) -> None:
@@ -102,21 +107,32 @@ async def check(path: Path, client: GatewayClient) -> dict[str, Any]:
     """
     first, sealed = await _seal_of(path, client)
     if sealed is None:
-        raise NotFound(f"the ledger has no hash of this record, in {first['object']}", field=str(path))
+        raise HashMismatch(f"the ledger has no hash of this record, in {first['object']}", field=str(path))
     actions = number = 0
     with path.open("rb") as file:
         for number, line in enumerate(file, 1):
             if number <= sealed["lines"] and (said := _entry(line, path, number).get("action")):
-                found = [
-                    (one.action_id, one.actor_id, one.action_kind, document(decode_value(one.payload_cbor)))
-                    for one in (await client.block(said["height"])).batch.actions
-                    if one.actor_id == first["agent"]
-                ]
-                if (said["id"], first["agent"], said["kind"], said["payload"]) not in found:
-                    raise HashMismatch(f"block {said['height']} has no such action", field=f"{path}, line {number}")
+                if said not in await _actions_beside(said, first["agent"], client):
+                    raise HashMismatch("the ledger has no such action", field=f"{path}, line {number}")
                 actions += 1
     unsealed = number - sealed["lines"]
     return {"agent": first["agent"], "object": first["object"], **sealed, "actions": actions, "unsealed": unsealed}
+
+
+async def _actions_beside(said: Any, agent: str, client: GatewayClient) -> list[dict[str, Any]]:
+    """Returns the actions of an agent, as a record has them, in the block that a line names."""
+    height = said.get("height") if isinstance(said, dict) else None
+    actions = (await client.block(height)).batch.actions if type(height) is int and height > 0 else ()
+    return [
+        {
+            "id": it.action_id,
+            "height": height,
+            "kind": it.action_kind,
+            "payload": document(decode_value(it.payload_cbor)),
+        }
+        for it in actions
+        if it.actor_id == agent
+    ]
 
 
 async def _seal_of(path: Path, client: GatewayClient) -> tuple[dict[str, Any], dict[str, Any] | None]:
@@ -124,7 +140,7 @@ async def _seal_of(path: Path, client: GatewayClient) -> tuple[dict[str, Any], d
     with path.open("rb") as file:
         first = _entry(line := file.readline(), path, 1)
         if not all(isinstance(first.get(name), str) for name in ("agent", "genesis_hash", "object")):
-            raise InvalidField("is no record of `agentworld mcp`", field=str(path))
+            raise HashMismatch("is no record of `agentworld mcp`, or has lost its first line", field=str(path))
         if first["genesis_hash"] != genesis_hash(await client.genesis()):
             raise WrongWorld("is a record of another world", field=str(path), remedy="use a folder for each world")
         found: Any = await client.value(f"object/{first['object']}")
@@ -144,4 +160,4 @@ def _entry(line: bytes, path: Path, number: int) -> dict[str, Any]:
     try:
         return dict(json.loads(line))
     except (ValueError, TypeError):
-        raise InvalidField("is no line of a record of `agentworld mcp`", field=f"{path}, line {number}") from None
+        raise HashMismatch("is no line of a record of `agentworld mcp`", field=f"{path}, line {number}") from None

@@ -130,7 +130,7 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
         checked = await run_cli("records", *files, "-o", "json")
         assert [(one["actions"], one["unsealed"]) for one in json.loads(checked.stdout)["records"]] == [(2, 0), (1, 0)]
         # The client of ada kills a server that needs more than a moment, whose last lines are then not sealed.
-        assert (await run_cli("records", str(folder / "ada.jsonl"))).returncode == 0
+        assert (await run_cli("records", str(folder))).stdout.count("record-") == 4
         path = folder / "cleo.jsonl"
         path.write_text(path.read_text().replace("good morning", "good night"))
         changed = await run_cli("records", str(path))
@@ -189,10 +189,16 @@ async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     ("words", "says"),
-    [(["-a", "ada,bob"], "add --http 0"), (["-a", "ada,ada", "--http", "0"], "is named twice")],
+    [
+        (["mcp", "-a", "ada,bob"], "add --http 0"),
+        (["mcp", "-a", "ada,ada", "--http", "0"], "is named twice"),
+        (["mcp", "-a", "ada", "--model", "small"], "add --record FOLDER"),
+        (["records", "nowhere.jsonl"], "nowhere.jsonl: cannot be read: No such file or directory; name a file"),
+        (["records", str(TOWN.parent)], "or a folder that has some"),
+    ],
 )
 async def test_what_cannot_be_served_is_said(words, says, silent_gateway):
-    result = await run_cli("mcp", *words, "--gateway", silent_gateway)
+    result = await run_cli(*words, "--gateway", silent_gateway)
     assert (result.returncode, says in result.stderr) == (1, True), result.stderr
 
 

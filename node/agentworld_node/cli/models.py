@@ -17,7 +17,7 @@ from agentworld_client.extras import need_extra
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.records import check
 from agentworld_client.system_errors import raise_open_files, reason_of
-from agentworld_core.errors import HashMismatch, InvalidField
+from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_node.cli.app import DEFAULT_GATEWAY, NOT_VERIFIED, Answer, Gateway, OutputOption, app, command
 from agentworld_node.cli.output import Output, errors, print_error, print_json, print_rows
@@ -57,6 +57,8 @@ async def mcp(
     names = [name.strip() for some in agents for name in some.split(",")]
     if port is None and len(names) > 1:
         raise InvalidField("can be only one on standard input and output", field="--agent", remedy="add --http 0")
+    if model and record is None:
+        raise InvalidField("only names the model in a record", field="--model", remedy="add --record FOLDER")
     raise_open_files()
     rate = RateLimit(per_second=limit, burst=4 * limit)
     with ExitStack() as stack:
@@ -97,7 +99,9 @@ def _print_tokens(url: str, tokens: dict[str, str], output: Output) -> None:
 
 @command(app)
 async def records(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE…", help="What `agentworld mcp --record` has written.")],
+    files: Annotated[
+        list[Path], typer.Argument(metavar="FILE…", help="Files or folders of `agentworld mcp --record`.")
+    ],
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
 ) -> Answer:
@@ -106,10 +110,14 @@ async def records(
     Exit code 4 when a record is not the one that its agent has sealed. Unsealed lines are those behind the last hash.
     """
     found: list[dict[str, Any]] = []
+    files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]
     async with GatewayClient(gateway) as client:
         try:
             found += [{"file": str(file), **await check(file, client)} for file in files]
-        except HashMismatch as error:
+        except OSError as error:
+            remedy = "name a file AGENT.jsonl, or a folder that has some"
+            raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
+        except (HashMismatch, WrongWorld) as error:
             print_error(error, output)
             raise typer.Exit(NOT_VERIFIED) from None
     rows = [[one[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for one in found]

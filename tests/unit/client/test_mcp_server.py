@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from mcp import Client
 
+from agentworld import world as worlds
 from agentworld.world import World
 from agentworld_client import mcp_server
-from agentworld_client.living import KEPT, quoted
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.living import KEPT, Player, quoted
 from agentworld_client.mcp_server import serving
 from agentworld_client.records import check
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
@@ -84,6 +87,7 @@ async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
         ("read", {"table": "secrets"}, "one of agents, objects, town."),
         ("speak", {"to": "ada"}, "speak needs text"),
         ("speak", {"to": "The Mayor", "text": "hi"}, "lower-case letters"),
+        ("speak", {"to": "ada", "text": "ä" * 600}, "text: 1203 bytes exceed"),
         ("fly", {}, "there is no tool fly; there are look"),
         ("object_update", {"object_id": "record-1", "data": 1}, "not for models"),
     ],
@@ -167,7 +171,9 @@ async def test_a_look_is_as_long_in_a_large_town_as_in_a_small_one():
     assert abs(lengths[1] - lengths[0]) < 30
 
 
-async def test_messages_are_shown_once_also_over_restarts_and_a_mailbox_never_fills():
+@pytest.mark.parametrize("rules", [1, 3])
+async def test_messages_are_shown_once_also_over_restarts_and_a_mailbox_never_fills(rules, monkeypatch):
+    monkeypatch.setattr(worlds, "NEW_WORLD", replace(worlds.NEW_WORLD, rules=rules))
     world = World()
     _, bob = world.agents(["ada", "bob"])
     world.step(bob.action("message.send", to="ada", body=f"m{number}") for number in range(5))
@@ -180,8 +186,31 @@ async def test_messages_are_shown_once_also_over_restarts_and_a_mailbox_never_fi
         for _ in range(6):  # and the model never looks
             receipts = world.step(bob.action("message.send", to="ada", body="more") for _ in range(100))
             assert all(receipt.ok for receipt in receipts)
-            await eventually(lambda: (box := world.value("agent/ada"))["mail_next"] - box["mail_first"] <= KEPT)
+            if rules == 1:  # whose mailboxes make no room themselves
+                await eventually(lambda: (box := world.value("agent/ada"))["mail_next"] - box["mail_first"] <= KEPT)
+            else:
+                await call("agent_move", to=[0, 0])  # so that the server has seen them
+        assert rules == 1 or len(world.events("mailbox.cleared")) == 2, "only what was read is cleared"
         assert f"{600 - KEPT} old messages are gone unread." in await call("look")
+    assert not world.events("action.rejected")
+
+
+async def test_a_server_that_ends_while_it_clears_a_mailbox_does_not_clear_it_again(monkeypatch):
+    world, sent, clear = World(), asyncio.Event(), ConnectedAgent.clear_mailbox
+    world.agents(["ada", "bob"])[1].act("message.send", to="ada", body="hi")
+
+    async def with_a_late_receipt(me, last):
+        await clear(me, last)
+        sent.set()
+        for _ in range(100):
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(ConnectedAgent, "clear_mailbox", with_a_late_receipt)
+    monkeypatch.setattr(Player, "take", lambda *args, take=Player.take: args[1].kind == "message.sent" and take(*args))
+    async with world.connect(agent="ada") as ada, serving([ada]) as server:
+        await server._watch.players["ada"].look()
+        await sent.wait()
+    assert [event.kind for event in world.events(["mailbox.*", "action.rejected"])] == ["mailbox.cleared"]
 
 
 async def test_who_calls_too_often_is_told_so(monkeypatch):
@@ -229,15 +258,19 @@ async def test_a_record_that_is_changed_is_found_out_and_not_sealed_again(tmp_pa
             async with playing(world, record=tmp_path):
                 pass
     # Who has the key can seal anything, but not what the ledger has otherwise.
-    path.write_text(text := true.replace("town.work", "town.build"))
-    data = {"lines": text.count("\n"), "hash": content_id(text.encode())}
-    world.agent("ada").act("object.update", object_id=json.loads(true.splitlines()[0])["object"], data=data)
-    with pytest.raises(HashMismatch, match="has no such action"):
-        await checked(world, path)
-    for text in ("", "hello\n", "[]\n", '{"agent": 1}\n'):
+    for text in (true.replace("town.work", "town.build"), true + '{"action": 1}\n', true + '{"action": {"id": 1}}\n'):
         path.write_text(text)
-        with pytest.raises(InvalidField, match="record of `agentworld mcp`"):
+        data = {"lines": text.count("\n"), "hash": content_id(text.encode())}
+        world.agent("ada").act("object.update", object_id=json.loads(true.splitlines()[0])["object"], data=data)
+        with pytest.raises(HashMismatch, match="has no such action"):
             await checked(world, path)
+    for text in ("", "hello\n", "[]\n", true.partition("\n")[2], true.replace("record-", "other-")):
+        path.write_text(text)
+        with pytest.raises(HashMismatch, match=r"record of `agentworld mcp`|no hash of this record"):
+            await checked(world, path)
+    with pytest.raises(InvalidField, match="name a folder, which gets a file for each agent"):
+        async with playing(world, record=path):
+            pass
 
 
 def test_the_program_of_the_manual_runs(monkeypatch, capsys):
