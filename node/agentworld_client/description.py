@@ -92,7 +92,7 @@ def example(schema: Mapping[str, Any]) -> dict[str, Any]:
 
 def _some(schema: Mapping[str, Any]) -> Any:
     """Returns a value that fits."""
-    name = schema.get("type")
+    name = None if "enum" in schema else schema.get("type")
     match name[0] if isinstance(name, list) else name:
         case "integer":
             return max(schema.get("minimum", 1), min(schema.get("maximum", 1), 1))

@@ -116,22 +116,31 @@ async def submit(
         if nonce is not None:
             # The client signs no copy again, which would give it another nonce than the one that was asked for.
             actions = [dataclasses.replace(action) for action in actions]
-        try:
-            receipts = await submit_all(client, actions, wait=wait)
-        except GatewayUnreachable as error:
-            error.message += f"; {_how_to_repeat(actions)}"  # what to do about the gateway is said besides
-            raise
-        except asyncio.CancelledError:  # by Ctrl-C
-            says = "the actions may be committed all the same"
-            print_error(TimedOut(says, remedy=_how_to_repeat(actions)), output)
-            raise
-    _print_receipts(receipts, output)
+        await _send(client, actions, wait=wait, output=output)
+    return None
+
+
+async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: bool, output: Output) -> None:
+    """Prints the receipts; raises unless all is as it was asked for."""
+    try:
+        receipts = await submit_all(client, actions, wait=wait)
+    except GatewayUnreachable as error:
+        error.message += f"; {_how_to_repeat(actions)}"  # what to do about the gateway is said besides
+        raise
+    except asyncio.CancelledError:  # by Ctrl-C
+        says = "the actions may be committed all the same"
+        print_error(TimedOut(says, remedy=_how_to_repeat(actions)), output)
+        raise
+    if output is Output.json:
+        for receipt in receipts:
+            print_json(receipt)
+    else:
+        print_rows(["Action", "Status", "Height", "Outcome"], [_receipt_row(receipt) for receipt in receipts])
     states = [_status(receipt) for receipt in receipts]
     if "refused" in states or any(receipt.get("ok") is False for receipt in receipts):
         raise typer.Exit(FAILED)
     if "unknown" in states or (wait and any(state != "committed" for state in states)):
         raise TimedOut("it is not known yet whether all actions are committed", remedy=_how_to_repeat(actions))
-    return None
 
 
 class _Typed(str):
@@ -191,14 +200,6 @@ async def _explained(kind: str, gateway: str) -> Answer:
 def _actor(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first: int) -> Agent:
     """Returns the agent that signs its next action with this nonce."""
     return Agent(signer, world_id=genesis.world_id, actor_id=agent, clock=lambda: (first - 1) * 1000)
-
-
-def _print_receipts(receipts: list[dict[str, Any]], output: Output) -> None:
-    if output is Output.json:
-        for receipt in receipts:
-            print_json(receipt)
-    else:
-        print_rows(["Action", "Status", "Height", "Outcome"], [_receipt_row(receipt) for receipt in receipts])
 
 
 def _login_name() -> str:

@@ -170,6 +170,10 @@ def test_an_example_passes(field):
     assert Draft202012Validator(schema).is_valid(example(schema))
 
 
+def test_an_example_is_one_of_the_choices_also_where_they_have_a_type():
+    assert example({"properties": {"n": {"type": "integer", "enum": [5, 7]}}, "required": ["n"]}) == {"n": 5}
+
+
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-4, 12) | st.sampled_from(["", "ada", "north", "four", "🦆" * 4, "🦆" * 3]),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from("ab"), inner, max_size=2),
