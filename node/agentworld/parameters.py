@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.signatures import Signatures, refused
+from agentworld_core.world.modules.signatures import Signatures, parameters_in, refused
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 _WORDS = {float: "a number", bytes: "bytes", tuple: "a list", **{kind: says for kind, says, *_ in TYPES.values()}}
@@ -27,11 +27,12 @@ class Typed(str):
 
 def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
     """Returns the values that each script takes; raises InvalidField for a name that none of them has."""
-    known = {path: _parameters(_parsed(path, source)[1]) if values else {} for path, source in scripts.items()}
+    known = {path: parameters_in(_parsed(path, source)[1]) if values else {} for path, source in scripts.items()}
     names = list(dict.fromkeys(name for found in known.values() for name in found))
     for name in values:
         if not scripts:
-            raise InvalidField("is no parameter: there are no rules in Python", field=name, remedy="name their file")
+            remedy = f'name it, as in fork("other", ["town.py"], {name}=…) or with --module town.py'
+            raise InvalidField("cannot be set without the file of the rules in Python", field=name, remedy=remedy)
         if name not in names:
             remedy = f"set one of {', '.join(names)}" if names else f"write a line {name.upper()} = … there"
             raise InvalidField(
@@ -46,7 +47,7 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
         return source
     lines, tree = _parsed(path, source)
     given = Counter(node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store)
-    for name, (old, annotation) in reversed(_parameters(tree).items()):  # so that the places of the others stay
+    for name, (old, annotation) in reversed(parameters_in(tree).items()):  # so that the places of the others stay
         if name not in values:
             continue
         if given[name] > 1:
@@ -75,17 +76,6 @@ def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         line, says = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
         raise refused(path.name, line, says, "correct the line") from None
-
-
-def _parameters(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None]]:
-    """Returns value and annotation of each name in capitals that gets a value outside of functions, in their order."""
-    found: dict[str, tuple[ast.expr, ast.expr | None]] = {}
-    for line in tree.body:
-        match line:
-            case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
-                if name.isupper() and line.value is not None:
-                    found.setdefault(name, (line.value, getattr(line, "annotation", None)))
-    return found
 
 
 def _checked(value: Any, default: object, schema: Mapping[str, Any], field: str) -> object:

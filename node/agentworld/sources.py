@@ -60,10 +60,7 @@ async def _read(place: Path | str, height: int | None, genesis_hash: str | None)
             source = opened.enter_context(ArchiveSource(place))
         else:
             source = await opened.enter_async_context(GatewayClient(place))
-        genesis = await check_trusted(source, genesis_hash)
-        if height is None:
-            height = 0 if (tip := await source.tip()) is None else tip.height
-        return state_of(await chain_at(source, genesis, height))
+        return state_of(await chain_at(source, await check_trusted(source, genesis_hash), height))
 
 
 def _forked(options: dict[str, object]) -> FirstState:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
@@ -20,7 +20,7 @@ from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, Unauthorized
-from agentworld_core.messages import ActionEnvelope, Receipt
+from agentworld_core.messages import ActionEnvelope, Genesis, Receipt
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR
 from agentworld_core.world.events import MESSAGE_SENT
@@ -174,28 +174,31 @@ async def connect(
     tried again when no gateway answers, as long as a world may take to restart; only when the connection is made, ten
     seconds are enough. With ``agents`` in the place of ``agent`` it gives a list of them, who share one client.
     """
-    names = names_of(agent, agents)
-    signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
     url = gateway or os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
-    # Each may listen and wait for a receipt at once; but many systems let a program open 1,024 files only.
-    async with GatewayClient(url, connections=min(100 + 2 * len(names), 900)) as client:
-        genesis = await client.genesis()
+    # Each agent may listen and wait for a receipt at once; but many systems let a program open 1,024 files only.
+    async with GatewayClient(url, connections=100 if agents is None else 900) as client:
+        found = await connected(client, _signing, key=key, agent=agent, agents=agents)
         client.patience = patience
-        found = [
-            ConnectedAgent(client, Agent(signer or kept(name, genesis), world_id=genesis.world_id, actor_id=name))
-            for name in names
-        ]
-        yield found if agent is None else found[0]
+        yield found
 
 
-def names_of(agent: str | None, agents: Iterable[str] | None) -> list[str]:
-    """Returns the ids that ``connect`` is given in one way or the other."""
+def _signing(name: str, signer: Ed25519Signer | None, genesis: Genesis) -> Agent:
+    return Agent(signer or kept(name, genesis), world_id=genesis.world_id, actor_id=name)
+
+
+async def connected(
+    client: GatewayClient, signing: Callable[..., Agent], *, key: _Key, agent: str | None, agents: Iterable[str] | None
+) -> Any:
+    """Returns what ``connect`` gives; ``signing`` makes an agent of its id, its key or None, and the genesis."""
     if (agent is None) == (agents is None) or isinstance(agents, str):
         raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
     names = [*(agents or ())] if agent is None else [agent]
     if twice := [name for name, count in Counter(names).items() if count > 1]:
         raise InvalidField("is named twice", field="agent", value=twice[0])
-    return names
+    signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
+    genesis = await client.genesis()
+    found = [ConnectedAgent(client, signing(name, signer, genesis)) for name in names]
+    return found if agent is None else found[0]
 
 
 async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from agentworld_client.description import described_by, description_of
 from agentworld_client.documents import document, receipt_document
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.history import state_at
@@ -18,9 +19,11 @@ from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value, decode, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, MalformedEncoding
-from agentworld_core.ledger.first_state import FirstState, first_state, keys_in, with_keys
+from agentworld_core.ledger.first_state import FirstState, first_state, keys_in, taken_over, with_keys
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptList, manifest_of, split_modules
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.tree import Tree
 
 RECEIPTS_LIMIT = 64 * 1024 * 1024
 
@@ -56,15 +59,18 @@ class Futures:
     """Where two worlds were one, and since then the number of their actions that are alike, and the first that are not.
 
     ``worlds`` are their ids, ``modules`` the rules that each began with instead of those from before. With
-    ``other_keys`` the agents of the later world are shown to have other keys than in the earlier one.
+    ``other_keys`` the agents of the two are shown to have other keys. ``parameters`` are those with two values, by
+    module and name; with ``only_parameters`` the modules say that nothing else of their texts differs.
     """
 
     origin: FirstState
     worlds: tuple[str, str]
-    modules: tuple[tuple[str, ...], tuple[str, ...]]
+    modules: tuple[tuple[str, ...], ...]
     alike: int
     parted: tuple[Deed, Deed] | None
     other_keys: bool = False
+    parameters: dict[str, dict[str, list[Any]]] = dataclasses.field(default_factory=dict)
+    only_parameters: bool = False
 
     def as_dict(self) -> dict[str, Any]:
         """The JSON form."""
@@ -74,6 +80,8 @@ class Futures:
             "worlds": list(self.worlds),
             "modules": [list(names) for names in self.modules],
             "other_keys": self.other_keys,
+            "parameters": self.parameters,
+            "only_parameters": self.only_parameters,
             "alike": self.alike,
             "parted": None if self.parted is None else [deed.as_dict() for deed in self.parted],
         }
@@ -95,7 +103,9 @@ async def compare_futures(
         case (_, FirstState() as origin) if origin.genesis_hash == hashes[0]:
             root, starts = await _checked(origin, one, documents[0]), (origin.height + 1, 1)
         case (FirstState() as origin, FirstState() as second) if _place(origin) == _place(second):
-            root, starts = origin.state_root, (1, 1)
+            root, starts = second.state_root, (1, 1)
+            if root != origin.state_root:
+                _check_keys(origin, taken_over(second), root)
         case _:
             return None
     alike, parted = 0, None
@@ -109,11 +119,16 @@ async def compare_futures(
             break
         alike += 1
         progress(alike, alike)
+    new = [_new_modules(documents[at]) if starts[at] == 1 and firsts[at] else {} for at in (0, 1)]
+    before = description_of(taken_over(origin))["modules"] if any(new) else {}
+    parameters, only_parameters = _differing(before | new[0], before | new[1])
     return Futures(
         origin=dataclasses.replace(origin, state_root=root),
         other_keys=root != origin.state_root,
         worlds=(documents[0].world_id, documents[1].world_id),
-        modules=(_new_modules(documents[0], starts[0]), _new_modules(documents[1], starts[1])),
+        modules=tuple([tuple([name_of({**it, "module_id": name}) for name, it in some.items()]) for some in new]),
+        parameters=parameters,
+        only_parameters=only_parameters,
         alike=alike,
         parted=parted,
     )
@@ -128,25 +143,38 @@ def _place(first: FirstState) -> tuple[str, int]:
     return first.genesis_hash, first.height
 
 
-def _new_modules(genesis: Genesis, start: int) -> tuple[str, ...]:
-    """Returns the modules of a world that is compared from its first block on."""
-    if start > 1 or first_state(genesis) is None:
-        return ()
-    manifests = [manifest_of(module, "modules") for module in split_modules(genesis.modules)[0]]
-    return tuple([name_of(manifest) for manifest in manifests])
+def _new_modules(genesis: Genesis) -> dict[str, Any]:
+    """Returns what the modules that a genesis brings say of themselves."""
+    modules = [(parse_manifest(manifest_of(one, "modules")), one.code) for one in split_modules(genesis.modules)[0]]
+    return dict(described_by(modules)["modules"])
+
+
+def _differing(one: dict[str, Any], other: dict[str, Any]) -> tuple[dict[str, dict[str, list[Any]]], bool]:
+    """Returns the parameters of described modules that have two values, and whether all else is the same."""
+    found = {}
+    for module in sorted(one.keys() & other.keys()):
+        ours, theirs = one[module].get("parameters"), other[module].get("parameters")
+        if isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() == theirs.keys() and ours != theirs:
+            found[module] = {name: [ours[name], theirs[name]] for name in ours if ours[name] != theirs[name]}
+    rest = {module: "other_lines" if module in found else "wasm_hash" for module in one}
+    is_same = one.keys() == other.keys() and all(one[at].get(name) == other[at].get(name) for at, name in rest.items())
+    return found, bool(found) and is_same
 
 
 async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) -> str:
     """Returns the state root of the earlier world where the later one begins."""
     height = origin.height
     found = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
-    if found == origin.state_root:
-        return found
-    # In a program the agents have other keys. With their own ones it must be that very state.
-    if with_keys(origin, keys_in(await state_at(source, genesis, height))).state_root != found:
-        says = f"the state root there is {found}, and the other world says that it goes on from {origin.state_root}"
-        raise VerificationFailed(says, height=height, cause_code=HashMismatch.code, place="block.state_root")
+    if found != origin.state_root:
+        _check_keys(origin, await state_at(source, genesis, height), found)
     return found
+
+
+def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
+    """In a program the agents have other keys. With those of the other state it must be that very one."""
+    if with_keys(origin, keys_in(other)).state_root != root:
+        says = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
+        raise VerificationFailed(says, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
 
 
 async def _deeds(source: WorldSource, start: int) -> AsyncIterator[Deed]:

@@ -72,11 +72,13 @@ async def state_at(
 async def chain_at(
     source: WorldSource,
     genesis: Genesis,
-    height: int,
+    height: int | None,
     *,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> ChainState:
-    """Returns the verified chain after a height, with its state; the same errors as ``walk``."""
+    """Returns the verified chain after a height, or the newest, with its state; the same errors as ``walk``."""
+    if height is None:
+        height = 0 if (tip := await source.tip()) is None else tip.height
     chain = await chain_before(source, genesis, height)
     async for step in walk(source, chain, height):
         chain = step.chain

@@ -31,11 +31,7 @@ async def compare_outcomes(
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> dict[str, Any]:
     """Returns the JSON form of what differs after a height, or the newest of each; raises as ``chain_at`` does."""
-    chains = []
-    for source in (one, other):
-        tip = await source.tip()
-        height = up_to if up_to is not None else 0 if tip is None else tip.height
-        chains.append(await chain_at(source, await source.genesis(), height, progress=progress))
+    chains = [await chain_at(source, await source.genesis(), up_to, progress=progress) for source in (one, other)]
     return {
         "heights": [chain.height for chain in chains],
         "state_roots": [chain.state_root for chain in chains],

@@ -87,10 +87,8 @@ async def fork(
             if genesis.world_id == name:
                 says = "is the name of the other world, and what agents sign for one would count in both"
                 raise InvalidField(says, field="--as", value=name, remedy="choose a name of its own")
-            tip = await place.tip()
-            newest = 0 if tip is None else tip.height
             with progress_bar("reading the journals") as advance:
-                chain = await chain_at(place, genesis, newest if height is None else height, progress=advance)
+                chain = await chain_at(place, genesis, height, progress=advance)
         first = state_of(chain)
         versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
         new = [(manifest, code) for manifest, code in versions if manifest is not None]

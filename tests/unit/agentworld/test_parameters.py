@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import pickle
 import sys
 from pathlib import Path
@@ -150,7 +151,7 @@ def test_a_script_in_which_it_would_not_count_is_refused(source, says):
 
 
 def test_a_world_without_scripts_has_no_parameters():
-    with pytest.raises(InvalidField, match="there are no rules in Python"):
+    with pytest.raises(InvalidField, match="cannot be set without the file"):
         World(FEE=1)
 
 
@@ -179,13 +180,25 @@ def test_the_value_that_is_there_makes_no_other_module():
     assert with_parameters(Path("shop.py"), b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
 
 
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_compare_says_which_parameters_differ_and_whether_more_does(shop, is_edited):
+    world = World([shop])
+    world.export(one := shop.with_name("one.tar"))
+    shop.write_text(RULES.replace("count, TWICE", "TWICE, count") if is_edited else RULES, encoding="utf-8")
+    world.fork("dear", [shop], FEE=21, SHARE=0.5).export(other := shop.with_name("other.tar"))
+    found = json.loads(invoke("compare", other, "--source", one, "-o", "json").stdout)
+    assert (found["parameters"], found["only_parameters"]) == ({"shop": {"FEE": ["10", "21"]}}, not is_edited)
+    said = " ".join(invoke("compare", other, "--source", one).stdout.split())
+    assert f"{', also' if is_edited else ' only'} in shop: FEE is 10 in world and 21 in dear" in said
+
+
 def test_commands_build_the_same_module_as_a_program(shop):
     settings = ["--set", "FEE=20", "--set", "MOST=7", "--set", 'GOODS=["salt"]']
     assert invoke("module", "build", shop, *settings).exit_code == 0
     assert World([shop.with_suffix(".wasm")]).state_root == World([shop], FEE=20, MOST=7, GOODS=["salt"]).state_root
     World([shop]).export(archive := shop.with_name("shop.tar"))
     words = ["fork", "--as", "dear", "--source", archive, "--data", shop.parent / "dear", *settings]
-    assert "there are no rules in Python" in invoke(*words).stderr
+    assert "with --module town.py" in invoke(*words).stderr
     assert invoke(*words, "--module", shop).exit_code == 0
     assert (shop.parent / "dear/origin/shop.wasm").read_bytes() == shop.with_suffix(".wasm").read_bytes()
 

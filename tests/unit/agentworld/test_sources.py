@@ -93,6 +93,15 @@ def test_a_future_replays_and_is_compared_with_its_source(archive, tmp_path):
     assert "the keys of agents" in invoke(*words).stdout
 
 
+@pytest.mark.parametrize(("seed", "says"), [(1, "aurora has another one if a program"), (2, "the keys of agents")])
+def test_two_futures_do_not_pass_their_root_off_as_that_of_their_source(archive, tmp_path, seed, says):
+    World.from_source(archive, seed=1, name="one").export(tmp_path / "one.tar")
+    World.from_source(archive, seed=seed, name="other").export(tmp_path / "other.tar")
+    said = " ".join(invoke("compare", tmp_path / "other.tar", "--source", tmp_path / "one.tar").stdout.split())
+    assert says in said
+    assert "height 4, state root" not in said
+
+
 def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path, monkeypatch):
     real = worlds.read_state(str(archive), height=4, genesis_hash=None, bucket=False, region="")
     other = World(COUNTER, name="aurora")
@@ -106,6 +115,9 @@ def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path,
     World.from_source(archive).export(tmp_path / "forged.tar")
     result = invoke("compare", tmp_path / "forged.tar", "--source", archive)
     assert (result.exit_code, "the state root there is" in result.stderr) == (4, True)
+    monkeypatch.undo()
+    World.from_source(archive).export(tmp_path / "true.tar")
+    assert invoke("compare", tmp_path / "forged.tar", "--source", tmp_path / "true.tar").exit_code == 4
 
 
 def test_a_data_folder_gives_the_same_world_as_an_archive(archive, tmp_path):
@@ -125,7 +137,7 @@ def test_a_data_folder_gives_the_same_world_as_an_archive(archive, tmp_path):
         ({"genesis_hash": "0" * 64}, "must be 0000"),
         ({"genesis_hash": "abc"}, "genesis_hash"),
         ({"name": "aurora"}, "is that of the other world"),
-        ({"TAX": 1}, "there are no rules in Python; name their file"),
+        ({"TAX": 1}, r'name it, as in fork\("other", \["town.py"\], TAX=…\)'),
         ({"source": "nowhere/aurora.tar"}, "no such folder or file"),
     ],
 )

@@ -13,7 +13,7 @@ from agentworld.world import BEGINNING_MS, World
 from agentworld_client.archive import ArchiveSource
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.verifier import Verifier
-from agentworld_core.errors import InvalidField, NotAvailable, WrongWorld
+from agentworld_core.errors import InvalidField, NotAvailable, NotFound, WrongWorld
 from agentworld_sandbox import WasmSandbox
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
@@ -245,3 +245,15 @@ async def test_several_agents_connect_at_once_as_to_a_world_that_runs() -> None:
         await asyncio.gather(ada.register(), bob.register())
         await ada.act("message.send", to="bob", body="hello")
         assert [entry["value"]["body"] for entry in await bob.client.state_entries("mail/bob/")] == ["hello"]
+
+
+def test_rows_that_there_cannot_be_are_not_an_empty_table(tmp_path):
+    rules = "from agentworld import on, rows\n@on('a.b')\ndef rule(state, action):\n    rows('boats')['x'] = 1\n"
+    (tmp_path / "lake.py").write_text(rules)
+    (tmp_path / "sea.py").write_text(rules + "    rows(action.kind)['x'] = 1\n")
+    world = World([tmp_path / "lake.py", tmp_path / "sea.py"])
+    assert world.rows("lake", "boats") == world.rows("sea", "a.b") == {}
+    with pytest.raises(NotFound, match="lake has no table boat; it has: boats"):
+        world.rows("lake", "boat")
+    with pytest.raises(NotFound, match="there is no module lakes; in force are: lake, sea"):
+        world.rows("lakes", "boats")

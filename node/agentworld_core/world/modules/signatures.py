@@ -35,6 +35,17 @@ def rules_for_actions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, ast.Call
                     yield rule, call
 
 
+def parameters_in(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None]]:
+    """Returns value and annotation of each name in capitals that gets a value outside of functions, in their order."""
+    found: dict[str, tuple[ast.expr, ast.expr | None]] = {}
+    for line in tree.body:
+        match line:
+            case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
+                if name.isupper() and line.value is not None:
+                    found.setdefault(name, (line.value, getattr(line, "annotation", None)))
+    return found
+
+
 class Signatures:
     """The signatures of a script, whose types and limits may have names: ``Price = Annotated[int, range(1, MOST)]``."""
 
