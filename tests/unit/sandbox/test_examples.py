@@ -205,6 +205,8 @@ static aw_output add(const aw_input *input) {
   aw_find_int(input->payload, AW_TEXT("by"), 0, 1000, &by);
   output.changed = true;
   aw_put_int(&output.state, total + by);
+  if (by > 1) aw_remove(AW_TEXT("adam"), AW_TEXT("")), aw_remove(AW_TEXT("eve"), AW_TEXT("first"));
+  if (by == 2) aw_remove(AW_TEXT("eve"), AW_TEXT("last")), aw_remove(AW_TEXT("bob"), AW_TEXT("too"));
   if (by > 9) aw_refuse(&output, AW_TEXT("too much"));
   return output;
 }
@@ -224,11 +226,12 @@ def test_nothing_stays_of_a_refused_item_of_a_batch_also_when_its_rules_had_chan
     example.code = (tmp_path / "untidy.wasm").read_bytes()
     example.manifest["wasm_hash"] = content_id(example.code)
     sandbox.load(example.manifest["wasm_hash"], example.code)
-    answers, _ = example.together([example.input("x.add", {"by": by}) for by in (1, 50, 2)])
+    answers, _ = example.together([example.input("x.add", {"by": by}) for by in (1, 50, 0, 2)])
     assert [decode_value(answer) for answer in answers] == [
         {"new_state": encode_value(1)},
         {"refuse": "too much"},
-        {"new_state": encode_value(3)},
+        {"new_state": encode_value(1)},
+        {"new_state": encode_value(3), "remove": {"adam": "", "bob": "too", "eve": "last"}},
     ]
 
 
