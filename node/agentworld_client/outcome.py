@@ -77,7 +77,7 @@ def _value(key: bytes, data: bytes | None) -> Any:
         return module_state(ModuleStateRecord.decode(data).state)
     value: Any = decode_value(data)
     if key.startswith(b"agent/"):
-        return {"position": value["position"]}
+        return _ABSENT if "helper" in value else {"position": value["position"]}
     if key.startswith(b"object/"):
         return {"owner": value["owner"], "data": value["data"]}
     return {key.rpartition(b"/")[2].decode(): value["amount"]} if key.startswith(b"resource/") else value
@@ -107,8 +107,8 @@ def _summed_up(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
 
     for side, tree in enumerate(trees):
         for key, data in tree.items(prefix):
-            counts[side] += 1
-            note(_value(key, data), (), side)
+            note(value := _value(key, data), (), side)
+            counts[side] += value is not _ABSENT
     names = "count", "sum", "least", "most"
     numbers = [
         {"path": list(path), "values": [it and dict(zip(names, it, strict=True)) for it in pair]}

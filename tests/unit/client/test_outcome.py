@@ -132,3 +132,10 @@ def test_two_runs_of_one_seed_are_compared_at_their_ends_or_at_a_height(tmp_path
     found = [json.loads(compared(tmp_path, *runs, "-o", "json", *to).stdout) for to in ((), ("--to", "2"))]
     assert [it["outcome"]["heights"] for it in found] == [[2, 3], [2, 2]]
     assert [it["outcome"]["parts"][0]["differences"][0]["other"] for it in found] == [[1, 2], [0, 2]]
+
+
+def test_who_has_left_is_a_difference_and_a_helper_is_none() -> None:
+    here = {"position": [0, 0]}
+    one = {"agent/ada": here, "agent/bob": here, "agent/dev-town": {"helper": True, **here}}
+    (part,) = parts(one, {"agent/ada": here, "left/bob": {}})["parts"]
+    assert (part["counts"], [found["key"] for found in part["differences"]]) == ([2, 1], ["bob"])

@@ -1,0 +1,44 @@
+"""Leaving through the gateway of a world that runs."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from agentworld_client.agent import connect
+from agentworld_client.errors import ActionNotTaken
+from agentworld_client.submit import submit_all
+from tests.unit.core.world.agents import signer
+from tests.unit.node.api.test_typescript_client import run
+
+
+async def test_what_waits_behind_leaving_has_a_receipt_and_nothing_counts_twice(node):
+    async with connect(node.url, key=signer("ada"), agent="ada") as ada:
+        await ada.register()
+        leaving, late = ada.agent.act("agent.leave", {}), ada.agent.act("agent.move", {"to": [1, 1]})
+        receipts = await submit_all(ada.client, [leaving, late], wait=True)
+        assert [(one["ok"], one["message"]) for one in receipts] == [(True, ""), (False, "ada has left the world")]
+        with pytest.raises(ActionNotTaken, match="to come back") as refused:
+            await ada.act("agent.move", to=[1, 1])
+        assert refused.value.code == "not_found"
+        assert (await ada.submit(leaving)).height == receipts[0]["height"]
+        await ada.register(5, 5)
+        assert (await ada.submit(leaving)).height == receipts[0]["height"]
+        assert (await ada.client.value("agent/ada"))["position"] == [5, 5]
+        assert len([event async for event in ada.events(1, kind="agent.left", agent="ada", follow=False)]) == 1
+
+
+@pytest.mark.real_time
+@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
+async def test_a_program_in_javascript_leaves_and_proves_that(node, tmp_path):
+    program = f"""
+import {{ Agent, Prover, get, makeKey }} from "agent-world";
+const gateway = "{node.url}", status = await get(`${{gateway}}/v1/status`);
+const ivy = new Agent({{ gateway, world: status.world_id, id: "ivy", ...(await makeKey()) }});
+await ivy.act("agent.register", {{ position: [0, 0] }});
+const {{ height }} = await ivy.leave();
+console.log((await new Prover(status.genesis_hash, gateway).value("agent/ivy", height)).value);
+await ivy.leave().catch((error) => console.log(error.code));
+"""
+    assert await run(tmp_path, program) == (0, "null\nnot_found\n")
