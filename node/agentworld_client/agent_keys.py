@@ -32,7 +32,7 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
 
 def _brought_along(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     """Returns the key of an agent that is registered before the first block, if this user has it for another world."""
-    state = first_state(genesis) and genesis_state(genesis)
+    state = None if first_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None
     found = map(load, sorted((user_folder() / ".agents").glob(f"*/{agent}.pem")))
