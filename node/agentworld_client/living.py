@@ -193,6 +193,8 @@ class Player:
     def take(self, event: Event, actor: str | None) -> None:
         """Takes note of an event that concerns it."""
         said = event.payload
+        if event.kind == AGENT_LEFT and said["agent_id"] == self.me.id:  # with its mailbox
+            self._cleared = max(self._cleared, self._heard, *self._mail)
         if event.kind == MAILBOX_CLEARED:
             self._cleared = max(self._cleared, said["last"])
             self._mail = {number: mail for number, mail in self._mail.items() if number > self._cleared}

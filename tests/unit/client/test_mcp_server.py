@@ -213,6 +213,17 @@ async def test_a_server_that_ends_while_it_clears_a_mailbox_does_not_clear_it_ag
     assert [event.kind for event in world.events(["mailbox.*", "action.rejected"])] == ["mailbox.cleared"]
 
 
+async def test_who_has_left_reads_its_last_messages_and_clears_no_mailbox(monkeypatch):
+    world, cleared = World(), []
+    ada, bob = world.agents(["ada", "bob"])
+    monkeypatch.setattr(ConnectedAgent, "clear_mailbox", lambda _, last: cleared.append(last) or asyncio.sleep(0))
+    async with playing(world) as call:
+        bob.act("message.send", to="ada", body="farewell")
+        ada.act("agent.leave")
+        assert "farewell" in await call("look")
+    assert not cleared
+
+
 async def test_who_calls_too_often_is_told_so(monkeypatch):
     now = [0]
     monkeypatch.setattr(mcp_server, "monotonic_ms", lambda: now[0])
