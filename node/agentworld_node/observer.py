@@ -237,7 +237,7 @@ async def observe(
     async with AsyncExitStack() as stack:
         folder = folder or Path(stack.enter_context(TemporaryDirectory(prefix="agentworld-observer-")))
         genesis = _known_genesis(folder, origin)
-        config = _configure(folder, origin, http_host=http_host, http_port=http_port, replay=replay)
+        config = configure(folder, origin.world_id, peers, http_host=http_host, http_port=http_port, replay=replay)
         network = network or Libp2pNetwork(Libp2pConfig(seed=keys.load(config.identity_file).seed))
         stack.push_async_callback(network.stop)
         await network.start()
@@ -280,15 +280,17 @@ def _known_genesis(folder: Path, origin: Origin) -> Genesis | None:
     return genesis
 
 
-def _configure(folder: Path, origin: Origin, *, http_host: str, http_port: int, replay: bool) -> NodeConfig:
+def configure(
+    folder: Path, world_id: str, nodes: Sequence[Peer], *, http_host: str, http_port: int, replay: bool
+) -> NodeConfig:
     """Makes the folder hold what a node needs besides the genesis, and returns the configuration."""
     identity, peers = folder / "identity.pem", folder / PEERS_FILE
     if not identity.exists():
         keys.save(keys.generate(), identity)
-    listed = [dataclasses.asdict(peer) for peer in origin.nodes()]
+    listed = [dataclasses.asdict(peer) for peer in nodes]
     _write(peers, json.dumps(listed).encode())
     return NodeConfig(
-        world_id=origin.world_id,
+        world_id=world_id,
         node_id="observer",
         roles=("observer", "executor", "storage") if replay else ("observer",),
         data_folder=str(folder / "data"),

@@ -9,16 +9,16 @@ from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from agentworld_client import keys
+from agentworld.modules import engine
 from agentworld_client.archive import BLOCK_LIMIT, ArchiveSource
+from agentworld_client.files import write_whole
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
-from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig
 from agentworld_node.api.server import http_server
 from agentworld_node.hold import HOLD_FILE, Hold, encoded
-from agentworld_node.late_sandbox import LateSandbox
 from agentworld_node.node import Node
+from agentworld_node.observer import configure
 from agentworld_node.storage.files import UnsyncedFiles
 
 Recording = AsyncGenerator[Genesis | BlockBundle, None]
@@ -71,8 +71,10 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None]) ->
         if not isinstance(genesis, Genesis):
             raise _no_recording()
         with TemporaryDirectory(prefix="agentworld-show-") as name:
-            config = _configure(Path(name), genesis, port)
-            node = _Player(config, sandbox=LateSandbox(Path(name) / "native-modules"), files=UnsyncedFiles())
+            config = configure(Path(name), genesis.world_id, (), http_host="127.0.0.1", http_port=port, replay=True)
+            write_whole(Path(config.genesis_file), encode(genesis))
+            write_whole(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))  # it waits for no beat
+            node = _Player(config, sandbox=engine(), files=UnsyncedFiles())
             listens = asyncio.Event()
 
             async def play() -> None:
@@ -94,20 +96,3 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None]) ->
                 await asyncio.wait([running, playing])
             for task in done:
                 task.result()
-
-
-def _configure(folder: Path, genesis: Genesis, port: int) -> NodeConfig:
-    keys.save(keys.generate(), folder / "identity.pem")
-    (folder / "genesis.cbor").write_bytes(encode(genesis))
-    (folder / PEERS_FILE).write_text("[]")
-    (folder / HOLD_FILE).write_bytes(encoded(Hold(paused=True, recording=True)))  # so that it waits for no beat
-    return NodeConfig(
-        world_id=genesis.world_id,
-        node_id="recording",
-        roles=("observer", "executor", "storage"),
-        data_folder=str(folder / "data"),
-        identity_file=str(folder / "identity.pem"),
-        genesis_file=str(folder / "genesis.cbor"),
-        peers_file=str(folder / PEERS_FILE),
-        http_port=port,
-    )

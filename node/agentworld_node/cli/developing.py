@@ -133,7 +133,7 @@ async def dev(
             asyncio.create_task(workshop.tell(everything=everything or output is Output.json)),
             asyncio.create_task(workshop.tell_repeats()),
             asyncio.create_task(ended.wait()),
-            *([] if output is Output.json else [asyncio.create_task(follow_keys(address))]),
+            *([] if output is Output.json else [asyncio.create_task(follow_keys(address, stays=not world))]),
         ]
         try:
             await asyncio.wait([*works, *([world] if world else [])], return_when=asyncio.FIRST_COMPLETED)

@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
+from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command, typed
 from agentworld_node.cli.local import folder_behind
 from agentworld_node.cli.output import Output, console, print_error
 from agentworld_node.local.control import ControlClient
@@ -63,21 +63,28 @@ def _in_words(now: Mapping[str, Any]) -> str:
     return f"the world runs {fast or 'at its usual speed'}"
 
 
-async def follow_keys(gateway: str) -> None:
-    """Holds time as the keys of the terminal say, for ever; does nothing where there is none, or in the background."""
+async def follow_keys(gateway: str, *, stays: bool) -> None:
+    """Holds time as the keys of the terminal say, for ever; does nothing where there is none, or in the background.
+
+    Of a world that ``stays`` when this ends, it says that it was left paused.
+    """
     pressed = asyncio.Queue[bytes](TYPED_AHEAD)
     if not (sys.stdin and sys.stdin.isatty() and _is_in_front(sys.stdin.fileno())):
         await asyncio.Future()
     with _single_keys(sys.stdin.fileno(), pressed):
         console.print(KEYS, style="dim")
-        while True:
-            key = await pressed.get()
-            try:
-                control = _control(gateway)
-                if wish := _wish_of(key, await control.time({})):
-                    console.print(_in_words(await control.time(wish)), style="cyan")
-            except AgentWorldError as error:
-                print_error(error, Output.table)
+        now: dict[str, Any] = {}
+        try:
+            while key := await pressed.get():
+                try:
+                    control = _control(gateway)
+                    if wish := _wish_of(key, await control.time({})):
+                        console.print(_in_words(now := await control.time(wish)), style="cyan")
+                except AgentWorldError as error:
+                    print_error(error, Output.table)
+        finally:
+            if stays and now.get("paused"):
+                console.print(f"you have paused the world; it runs again with: {typed('time', 'run', gateway=gateway)}")
 
 
 def _wish_of(key: bytes, now: Mapping[str, Any]) -> dict[str, Any] | None:

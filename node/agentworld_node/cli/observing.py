@@ -70,13 +70,7 @@ async def observe(
     # Late, because it brings the network in, which takes its time.
     from agentworld_node import observer
 
-    configure_logging("warning")
-    raise_open_files()
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(LoopErrors().handle)
-    if (task := asyncio.current_task()) is not None:
-        # Not by way of SIGINT, which shells let background jobs ignore.
-        loop.add_signal_handler(signal.SIGTERM, task.cancel)
+    _become_node()
     trusted = typed_hash(genesis_hash, field="--genesis-hash")
     origin = observer.Origin(world_id=world, genesis_hash=trusted, peers=peer, genesis_file=genesis)
     try:
@@ -110,11 +104,7 @@ async def show(
     """
     from agentworld_node import recording  # late, as above
 
-    configure_logging("warning")
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(LoopErrors().handle)
-    if (task := asyncio.current_task()) is not None:
-        loop.add_signal_handler(signal.SIGTERM, task.cancel)
+    _become_node()
 
     def ready(url: str) -> None:
         if output is Output.json:
@@ -129,6 +119,16 @@ async def show(
     except AgentWorldError as error:
         error.field = _OPTIONS.get(error.field or "", error.field)
         raise
+
+
+def _become_node() -> None:
+    configure_logging("warning")
+    raise_open_files()
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(LoopErrors().handle)
+    if (task := asyncio.current_task()) is not None:
+        # Not by way of SIGINT, which shells let background jobs ignore.
+        loop.add_signal_handler(signal.SIGTERM, task.cancel)
 
 
 def _print_head(report: SyncReport, output: Output) -> None:
