@@ -165,7 +165,7 @@ def nonsense(path: str, reason: str) -> GatewayError:
 
 def without_credentials(url: str) -> str:
     """Returns a URL as messages show it, which get into logs."""
-    return re.sub("//[^/?#]*@", "//", url, count=1)
+    return re.sub("/invite/[^/]+", "/invite/…", re.sub("//[^/?#]*@", "//", url, count=1))
 
 
 def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) -> GatewayError:
@@ -209,6 +209,8 @@ def unreachable(url: str, error: Exception) -> GatewayUnreachable:
         return GatewayUnreachable(f"no answer from {url} in time", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return GatewayUnreachable(f"no answer from {url}: there is no host of this name", remedy=check)
+    if isinstance(error, aiohttp.ServerFingerprintMismatch):
+        return GatewayUnreachable(f"{url} has another certificate than the link names", remedy="ask for a new link")
     if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError):
         return GatewayUnreachable(f"no secure connection to {url}", remedy="a gateway itself speaks http, not https")
     if isinstance(error, aiohttp.ClientConnectorError):

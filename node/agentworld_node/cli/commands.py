@@ -17,6 +17,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "init": ("worlds", "Write the manifests of a small world, to edit them"),
         "apply": ("worlds", "Change a world that runs, from its manifests"),
         "time": ("holding", "Pause a world, let it make one step, or let it run faster"),
+        "share": ("sharing", "Invite others into a world: links to look and to play"),
         "down": ("worlds", "Stop a world; its data stays"),
         "restore": ("restoring", "Make a world again from its bucket"),
         "fork": ("forking", "Begin another future: a world of your own, from any height of any world"),

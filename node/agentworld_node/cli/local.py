@@ -108,7 +108,7 @@ def project_of(folder: Path) -> str:
     return _read_note(_note(folder)).get("project", "")
 
 
-def only_running() -> Path:
+def only_running(*, then: str = "down") -> Path:
     """Returns the folder of the one world that runs here; NotAvailable when there is none, or more than one.
 
     One in a folder of its own, which may have been started for another purpose, counts only when it is named.
@@ -118,7 +118,7 @@ def only_running() -> Path:
     near = [folder for folder in running if folder.parent == default_base() or str(folder) == given]
     if len(near) == 1:
         return near[0]
-    remedy = " or ".join(f"`agentworld down {words_for(folder)}`" for folder in running)
+    remedy = " or ".join(f"`agentworld {then} {words_for(folder)}`" for folder in running)
     raise NotAvailable(
         "several worlds run here"
         if near

@@ -16,6 +16,7 @@ from rich.text import Text
 
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.output import console, print_json, rows_text
+from agentworld_node.cli.sharing import print_links
 from agentworld_node.files import read_peers
 from agentworld_node.local.state import WorldState, differences
 from agentworld_node.logs import local_time
@@ -147,7 +148,8 @@ def print_world(state: WorldState) -> None:
     if saved := state.storage.bucket_height:
         console.print(f"[green]backup[/] the bucket has all blocks up to {saved}")
     if command := watching(state):
-        console.print(f"watch it: {command}", markup=False)
+        console.print(f"observe it: {command}", markup=False)
+    print_links(state.shared, code=False)
     for problem in state.problems:
         console.print(f"[red]problem[/] {escape(problem)}")
     for note in state.notes:

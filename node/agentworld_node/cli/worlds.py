@@ -47,6 +47,7 @@ from agentworld_node.cli.local import (
     words_for,
 )
 from agentworld_node.cli.output import Output, console, errors, print_pairs, print_rows
+from agentworld_node.cli.sharing import Share, invite, print_links, usual_wish
 from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, watching
 from agentworld_node.files import read_settings
 from agentworld_node.input_files import STANDARD_INPUT, read_file
@@ -108,13 +109,15 @@ def up(
         ),
     ] = None,
     detach: Annotated[bool, typer.Option("--detach", help="Run in the background; `agentworld down` ends it.")] = False,
+    share: Share = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:  # fmt: skip
-    """Run a world on this machine: one supervisor, one process for each validator and gateway, on loopback only.
+    """Run a world on this machine: one supervisor, one process for each validator and gateway, on loopback.
 
     Without -f it is the world of world.yaml in this folder, else the one that is here already, else a new small one.
     It ends with Ctrl-C or `agentworld down`, and goes on where it was when it is started again with the same folder.
+    Others come in only with --share, which also shares a world that runs already.
     """
     choice = choose(world, filename or [], data)
     if data is None:
@@ -122,11 +125,13 @@ def up(
     if dry_run:
         _refuse_running(choice.folder)
         return _preview(choice, port)
+    if share and not filename and port is None and is_running(choice.folder):
+        return asyncio.run(invite(choice.folder))
     if not detach:
-        asyncio.run(_supervise(choice, port, output))
+        asyncio.run(_supervise(choice, port, output, share=share))
         return None
     new = not WorldFolder(choice.folder).genesis_file.exists()
-    process = _start_detached(choice.folder, choice.files, port)
+    process = _start_detached(choice.folder, choice.files, port, share=share)
     state, notices = asyncio.run(_started(choice, process))
 
     def for_people() -> None:
@@ -172,7 +177,7 @@ def _lasting(stream: TextIO) -> TextIO:
     return io.TextIOWrapper(output, encoding=stream.encoding, errors=stream.errors, line_buffering=True)
 
 
-async def _supervise(choice: Choice, port: int | None, output: Output) -> None:
+async def _supervise(choice: Choice, port: int | None, output: Output, *, share: bool = False) -> None:
     folder, reading = choice.folder, choice.reading
     home = WorldFolder(folder)
     home.prepare()
@@ -198,7 +203,8 @@ async def _supervise(choice: Choice, port: int | None, output: Output) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, supervisor.stop)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():
-        await supervisor.run(reading.given, config_maps=reading.config_maps, ready=ready)
+        wish = usual_wish() if share else None
+        await supervisor.run(reading.given, config_maps=reading.config_maps, ready=ready, share=wish)
     if output is not Output.json:
         print_line(f"everything has stopped; go on where it was with: agentworld up {words_for(folder)}")
 
@@ -220,13 +226,14 @@ def _refuse_running(folder: Path) -> None:
         )
 
 
-def _start_detached(folder: Path, files: Sequence[Path], port: int | None) -> subprocess.Popen[bytes]:
+def _start_detached(folder: Path, files: Sequence[Path], port: int | None, *, share: bool = False) -> subprocess.Popen[bytes]:
     WorldFolder(folder).prepare()
     _refuse_running(folder)
     words = [sys.executable, "-m", "agentworld_node", "up", "--data", str(folder.absolute())]
     given = [path if path == STANDARD_INPUT else path.absolute() for path in files]
     words += [part for path in given for part in ("--filename", str(path))]
     words += [] if port is None else ["--port", str(port)]
+    words += ["--share"] if share else []
     (folder / OUT).unlink(missing_ok=True)
     # Appending, so that it can be cut while it is written to.
     with (folder / OUT).open("ab") as out, tempfile.TemporaryFile(dir=folder) as typed:
@@ -249,6 +256,8 @@ def log_to(path: Path) -> None:
 
 def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
     _print_applied((), [notice] if (notice := native_notice()) else [])
+    if read_settings(WorldFolder(Path(state.data)).settings_file).gateway.page:
+        print_line(f"\nSee the world in a browser: {state.gateway}\n")
     data = shlex.quote(state.data)
     print_pairs(
         f"World {state.world}",
@@ -257,15 +266,14 @@ def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
             ("genesis", state.genesis_hash),
             ("data", data),
             ("logs", f"{data}/nodes/*/log {data}/supervisor.log"),
-            ("watch it", watching(state)),
+            ("observe it", watching(state)),
         ],
     )
     print_line(f"\nTry next{'' if detached else ', in another terminal'}:\n")
     for line in next_steps(state, new=new, elsewhere=not detached):
         print_line(f"  {line}")
-    if read_settings(WorldFolder(Path(state.data)).settings_file).gateway.page:
-        print_line(f"\nSee the world in a browser: {state.gateway}")
     print_line("")
+    print_links(state.shared)
 
 
 def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:

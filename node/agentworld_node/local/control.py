@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import re
 import shlex
 import subprocess
@@ -14,6 +15,7 @@ import aiohttp
 
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_node.local.desired import Applied, Outcome
+from agentworld_node.local.invitations import Wish
 from agentworld_node.local.manifests import Complaint, Given, RefusedManifests
 from agentworld_node.local.processes import end_supervisors, full_disk, last_words
 from agentworld_node.local.record import (
@@ -48,6 +50,10 @@ class ControlClient:
     async def time(self, wish: dict[str, Any]) -> dict[str, Any]:
         """Holds time as ``TimeKeeper.change`` does, and returns how it goes then."""
         return await self._request("POST", "/v1/time", wish)
+
+    async def share(self, wish: Wish) -> dict[str, str]:
+        """Has the world shared as wished, and returns its links."""
+        return await self._request("POST", "/v1/share", dataclasses.asdict(wish))
 
     async def stop(self) -> None:
         """Asks the supervisor to stop everything; it does so after it has answered."""

@@ -89,6 +89,7 @@ class WorldState:
     stalled: bool = False
     progress: str = ""
     storage: StorageSummary = dataclasses.field(default_factory=StorageSummary)
+    shared: Mapping[str, str] = dataclasses.field(default_factory=dict)
 
     @property
     def runs(self) -> bool:

@@ -37,6 +37,7 @@ from agentworld_node.local.driver import WorldDriver
 from agentworld_node.local.fleet import Fleet
 from agentworld_node.local.holding import TimeKeeper
 from agentworld_node.local.home import WorldFolder, last_port
+from agentworld_node.local.invitations import Invitations, Wish
 from agentworld_node.local.manifests import Complaint, ConfigMap, Given, RefusedManifests, find_modules, parse_documents
 from agentworld_node.local.processes import LOOPBACK, bound_log, end_supervisors, is_free
 from agentworld_node.local.record import Lock, SupervisorRecord, orphans, remove_record, running_copies, write_record
@@ -81,6 +82,16 @@ class Supervisor:
         self._copied: list[str] = []
         self._next_look = 0.0
         self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._home.folder))
+        self._invitations = Invitations(self._home.folder, lambda: self.state.gateway)
+        self._sharing = asyncio.Lock()
+
+    async def share(self, wish: Wish) -> None:
+        """Opens or closes the door for guests; the state has their links."""
+        async with self._sharing:
+            try:
+                await self._invitations.follow(wish)
+            finally:
+                self.state = dataclasses.replace(self.state, shared=self._invitations.links)
 
     def stop(self) -> None:
         """Begins a clean stop; calling it again changes nothing."""
@@ -93,6 +104,7 @@ class Supervisor:
         *,
         config_maps: Sequence[ConfigMap] = (),
         ready: Callable[[Applied], None] = lambda _applied: None,
+        share: Wish | None = None,
     ) -> None:
         """Applies the manifests and runs the world; raises a typed error, before anything runs, when it may not.
 
@@ -128,10 +140,13 @@ class Supervisor:
                 genesis_hash=genesis_hash(genesis),
                 gateway=fleet.gateway_url,
             )
+            if share is not None:
+                await self.share(share)
             ready(Applied(outcomes, self._notices(self._declared, given)))
             await self._run_world(driver, fleet, control)
         finally:
             await control.stop()
+            await self._invitations.close()
             self._lock.release()
 
     async def _until_signed(
@@ -353,7 +368,7 @@ def _expected(directory: Directory, topology: Topology) -> Directory:
 
 
 class ControlServer:
-    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time`` and ``stop``."""
+    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time``, ``share`` and ``stop``."""
 
     def __init__(self, supervisor: Supervisor):
         self.token = secrets.token_urlsafe(32)
@@ -370,6 +385,7 @@ class ControlServer:
                 web.get("/v1/world", self._world),
                 web.post("/v1/apply", self._apply),
                 web.post("/v1/time", self._time),
+                web.post("/v1/share", self._share),
                 web.post("/v1/stop", self._stop),
             ]
         )
@@ -419,6 +435,13 @@ class ControlServer:
         reading = parse_documents(documents)
         applied = self._supervisor.apply(reading.given, dry_run=dry_run)
         return web.json_response(dataclasses.asdict(applied) | {"notices": [*reading.notices, *applied.notices]})
+
+    async def _share(self, request: web.Request) -> web.Response:
+        body, kinds = json_of(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
+        if not isinstance(body, dict) or any(type(item) is not kinds.get(name) for name, item in body.items()):
+            raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
+        await self._supervisor.share(Wish(**body))
+        return web.json_response(self._supervisor.state.shared)
 
     async def _stop(self, _request: web.Request) -> web.Response:
         log.info("asked to stop")

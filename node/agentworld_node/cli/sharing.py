@@ -1,0 +1,68 @@
+"""Command ``share``, and what ``--share`` of other commands does."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_node.cli.app import Answer, Data, app, command
+from agentworld_node.cli.local import named_folder, only_running
+from agentworld_node.cli.output import console, print_pairs
+from agentworld_node.local.control import ControlClient
+from agentworld_node.local.invitations import Wish
+from agentworld_node.local.record import running_supervisor
+
+AT_VARIABLE = "AGENTWORLD_SHARE_AT"
+Share = Annotated[bool, typer.Option("--share", help="Invite others of this network, as `agentworld share` does.")]
+_AT = "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
+
+
+@command(app)
+async def share(
+    world: Annotated[str | None, typer.Argument(help="The World's name; not needed when one runs here.")] = None,
+    data: Data = None,
+    at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT)] = "",
+    public: Annotated[str, typer.Option("--public", metavar="URL", help="Address of your proxy with TLS.")] = "",
+    renew: Annotated[bool, typer.Option("--renew", help="Make new links; the old ones end at once.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Let nobody in any more; the world goes on.")] = False,
+) -> Answer:
+    """Invite others into a world that runs on this machine: one link to look, one to play, and a QR code.
+
+    Who has no link gets nothing. Sharing ends when the world stops; the next time, the links are the same.
+    """
+    folder = named_folder(world, data) if world else data or only_running(then="share")
+    return await invite(folder, Wish(at=at, public=public, renew=renew, off=off))
+
+
+def usual_wish() -> Wish:
+    """Returns what ``--share`` asks for."""
+    return Wish(at=os.environ.get(AT_VARIABLE, ""))
+
+
+async def invite(folder: Path, wish: Wish | None = None) -> Answer:
+    """Shares the world that runs in a folder, and returns the links."""
+    links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
+    return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))
+
+
+def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
+    """Prints the links of a world that is shared, with the QR code of that to play."""
+    if not links:
+        return
+    names = {"play": "to play", "look": "to look", "fingerprint": "SHA-256", "to": "proxy to"}
+    print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
+    if code:
+        import segno
+
+        rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
+        console.print("Scan to play:")
+        for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
+            # The light parts are drawn, so that it is right without colours on a dark ground, too.
+            line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
+            console.print(line, style="bright_white on black", no_wrap=True)
+    if code and "fingerprint" in links:
+        console.print("Browsers warn once: the world has made its certificate itself. It has the SHA-256 above.")

@@ -1,0 +1,106 @@
+"""The door of a shared world: a server in its supervisor that passes on to the gateway what an invitation allows.
+
+The gateway stays on loopback. Nobody is trusted for his address, so that a proxy before the door opens nothing.
+"""
+
+from __future__ import annotations
+
+import hmac
+import re
+import socket
+import ssl
+from collections.abc import Callable, Mapping
+
+import aiohttp
+from aiohttp import web
+
+from agentworld_core.errors import NotAvailable, Unauthorized
+from agentworld_node.api.limits import MAX_BODY_BYTES, ApiLimits, Readers, server_log, while_serving
+from agentworld_node.api.requests import errors_as_json
+
+GUESTS = "127.0.0.2"
+"""Where guests come from for the gateway: what it allows one address, they cannot take from programs of the host."""
+YEAR_SECONDS = 365 * 24 * 3600
+
+_LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
+_TO_LOOK = re.compile(
+    r"/|/page/[^/]+|/openapi\.json|/v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis"
+    r"|head|revocations|state|status|timeline|writer)(/.*)?"
+)
+_PASSED = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
+_NOT_INVITED = "This world is open only by a link of its host, and an old link may have ended. Ask for a new one."
+
+
+class Door:
+    """Lets in who has one of ``secrets``, which are named ``look`` and ``play``."""
+
+    def __init__(self, secrets: Mapping[str, str], gateway: Callable[[], str]):
+        self._secrets, self._gateway = secrets, gateway
+        self._cookie = ""
+        self._limits, readers = ApiLimits(), Readers()
+        connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0))
+        self._session = aiohttp.ClientSession(
+            connector=connector, auto_decompress=False, timeout=aiohttp.ClientTimeout(), skip_auto_headers=_PASSED
+        )
+        app = web.Application(middlewares=[errors_as_json], client_max_size=MAX_BODY_BYTES)
+        app.router.add_route("*", "/{path:.*}", self._answer)
+        app.on_response_prepare.append(readers.note)
+        app.cleanup_ctx.append(while_serving(readers.watch))
+        self._runner = web.AppRunner(
+            app, access_log=None, logger=server_log(), shutdown_timeout=0.1, handler_cancellation=True
+        )
+
+    async def open(self, listening: socket.socket, context: ssl.SSLContext | None) -> None:
+        """Answers at a socket from now on."""
+        self._cookie = f"agentworld-{listening.getsockname()[1]}"  # browsers send it to all ports of a host
+        await self._runner.setup()
+        await web.SockSite(self._runner, listening, ssl_context=context).start()
+
+    async def close(self) -> None:
+        """Ends all connections, also streams."""
+        await self._runner.cleanup()
+        await self._session.close()
+
+    async def _answer(self, request: web.Request) -> web.StreamResponse:
+        link = _LINK.fullmatch(request.rel_url.raw_path)
+        secret = link["secret"] if link else request.cookies.get(self._cookie, "")
+        path = (link["path"] or "/") if link else request.rel_url.raw_path
+        given = secret.encode(errors="replace")
+        may = next((name for name, own in self._secrets.items() if hmac.compare_digest(given, own.encode())), None)
+        if may is None and path == "/":
+            return web.Response(text=f"{_NOT_INVITED}\n", status=403)
+        if may is None:
+            raise Unauthorized("this world is open only by a link of its host", remedy="ask for a new one")
+        if link and path == "/":
+            # So the secret leaves the address bar, and no script can read it.
+            answer = web.Response(status=303, headers={"Location": "../../" if link["path"] else "../"})
+            answer.set_cookie(self._cookie, secret, max_age=YEAR_SECONDS, secure=True, httponly=True, samesite="Lax")
+            return answer
+        if (request.method, path) == ("POST", "/v1/actions"):
+            if may != "play":
+                raise Unauthorized("this link is for looking", remedy="ask the host for the one to play")
+        elif request.method not in ("GET", "HEAD") or not _TO_LOOK.fullmatch(path):
+            raise Unauthorized("is not for guests", field="path", value=path, remedy="use it on the world's machine")
+        return await self._pass_on(request, path, may)
+
+    async def _pass_on(self, request: web.Request, path: str, may: str) -> web.StreamResponse:
+        # As it was written: what is decoded or shortened could be another path than the one that was allowed.
+        url = type(request.rel_url)(f"{self._gateway()}{path}?{request.rel_url.raw_query_string}", encoded=True)
+        headers = {name: request.headers[name] for name in _PASSED if name in request.headers} | {"Via": "1.1 door"}
+        body = await self._limits.body(request) if request.method == "POST" else None
+        answer = web.StreamResponse()
+        try:
+            async with self._session.request(request.method, url, headers=headers, data=body) as said:
+                answer.set_status(said.status)
+                answer.headers.update(said.headers)
+                answer.headers.update({"Agentworld-May": may, "Cache-Control": "no-store"})
+                answer.headers.popall("Transfer-Encoding", None)
+                await answer.prepare(request)
+                async for piece in said.content.iter_any():
+                    await answer.write(piece)
+        except aiohttp.ClientError as error:
+            if not answer.prepared:
+                raise NotAvailable("the gateway does not answer", remedy="try again in some seconds") from error
+            if request.transport is not None:
+                request.transport.abort()  # half an answer must not look whole
+        return answer

@@ -1,0 +1,155 @@
+"""Invitations into a world of this machine: their secrets, the certificate, and where the door is."""
+
+from __future__ import annotations
+
+import datetime
+import errno
+import fcntl
+import hashlib
+import ipaddress
+import json
+import re
+import secrets
+import socket
+import ssl
+from base64 import urlsafe_b64encode
+from collections.abc import Callable
+from pathlib import Path
+
+from agentworld_client.files import write_whole
+from agentworld_client.system_errors import reason_of, system_refused
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_node.local.door import Door
+
+PORT = 8443
+_ADDRESS_OF_INTERFACE = 0x8915  # SIOCGIFADDR
+
+
+@dataclass(frozen=True, kw_only=True)
+class Wish:
+    """How a world is to be shared; without ``at`` and ``public`` the door is where it was before."""
+
+    at: str = ""
+    public: str = ""
+    renew: bool = False
+    off: bool = False
+
+
+class Invitations:
+    """Opens and closes the door of a world, and keeps in its folder what makes the links the same each time."""
+
+    def __init__(self, folder: Path, gateway: Callable[[], str]):
+        self._file, self._certificate, self._gateway = folder / "share.json", folder / "share.pem", gateway
+        self._door: Door | None = None
+        self._open: dict[str, str] = {}
+        self.links: dict[str, str] = {}
+        """``look`` and ``play``; and the ``fingerprint`` of the certificate, or where a proxy has to lead ``to``."""
+
+    async def follow(self, wish: Wish) -> None:
+        """Does what is wished; a typed error says why not."""
+        if wish.off and not wish.renew:
+            return await self.close()
+        kept = self._kept(wish)
+        if kept != self._open or wish.off:
+            await self.close()
+            if not wish.off:
+                await self._begin(kept, is_fixed=":" in kept["at"])
+            try:
+                write_whole(self._file, json.dumps(kept).encode(), mode=0o600)
+            except OSError as error:
+                await self.close()
+                raise system_refused(error, "keeping the links", path=self._file) from error
+        return None
+
+    async def close(self) -> None:
+        """Lets nobody in any more."""
+        door, self._door, self._open, self.links = self._door, None, {}, {}
+        if door is not None:
+            await door.close()
+
+    def _kept(self, wish: Wish) -> dict[str, str]:
+        new = {"look": secrets.token_urlsafe(16), "play": secrets.token_urlsafe(16)}
+        kept = {"at": "auto", "public": "", "port": str(PORT), **new}
+        try:
+            stored = json.loads(self._file.read_text()) if self._file.exists() else kept
+            kept = {name: "" + stored[name] for name in kept} | (new if wish.renew else {})
+        except (OSError, ValueError, LookupError, TypeError) as error:
+            raise InvalidField("is damaged", field=str(self._file), remedy="delete it, which ends the links") from error
+        if wish.public and not re.fullmatch(r"https://[\w.-]+(:\d+)?/?", wish.public):
+            remedy = "give one like https://town.example.org: browsers sign only there"
+            raise InvalidField("is no address with https", field="--public", value=wish.public, remedy=remedy)
+        if wish.at or wish.public:
+            kept |= {"at": wish.at or f"127.0.0.1:{kept['port']}", "public": wish.public.rstrip("/")}
+        host, _, port = kept["at"].partition(":")
+        kept |= {"host": own_address() if host == "auto" else host, "port": port or kept["port"]}
+        if not re.fullmatch(r"[1-9]\d*(\.\d+){3}:\d+", f"{kept['host']}:{kept['port']}"):
+            remedy = "give one of this machine, like 192.168.1.5 or 192.168.1.5:8443, or auto"
+            raise InvalidField("is no IPv4 address to be reached at", field="--at", value=kept["at"], remedy=remedy)
+        return kept
+
+    async def _begin(self, kept: dict[str, str], *, is_fixed: bool) -> None:
+        host = kept["host"]
+        try:
+            context, digest = (None, b"") if kept["public"] else _secured(self._certificate, host)
+            listening = socket.create_server((host, int(kept["port"])))
+        except (OSError, ValueError, OverflowError) as error:
+            if getattr(error, "errno", 0) == errno.EADDRINUSE and not is_fixed:
+                kept["port"] = "0"
+                return await self._begin(kept, is_fixed=True)
+            says = f"nothing can listen there: {reason_of(error) if isinstance(error, OSError) else error}"
+            remedy = "name an address of this machine and a free port: agentworld share --at ADDRESS:PORT, or auto"
+            raise InvalidField(says, field="--at", value=f"{host}:{kept['port']}", remedy=remedy) from error
+        kept["port"] = str(listening.getsockname()[1])
+        kept["at"] = kept["at"].removesuffix(":0")
+        here, mine = f"{host}:{kept['port']}", {name: kept[name] for name in ("play", "look")}
+        self._door, self._open = Door(mine, self._gateway), kept
+        await self._door.open(listening, context)
+        start = kept["public"] or f"https://{here}"
+        # By the end of a link, programs know the certificate.
+        end = f".{urlsafe_b64encode(digest).decode().rstrip('=')}" if digest else ""
+        self.links = {name: f"{start}/invite/{secret}{end}" for name, secret in mine.items()}
+        self.links |= {"fingerprint": digest.hex(":").upper()} if digest else {"to": f"http://{here}"}
+        return None
+
+
+def own_address() -> str:
+    """Returns the address of this machine in the network of its default route, or else in any; nothing is sent."""
+    routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
+    for name, *_ in sorted(routes, key=lambda route: (route[7], int(route[6]))):  # by mask, then by metric
+        with socket.socket(type=socket.SOCK_DGRAM) as asking:
+            try:
+                return socket.inet_ntoa(fcntl.ioctl(asking, _ADDRESS_OF_INTERFACE, name.encode().ljust(40, b"\0"))[20:24])
+            except OSError:
+                continue  # it has no address
+    raise NotAvailable("this machine is in no network", remedy="connect it, or: agentworld share --at ADDRESS")
+
+
+def _secured(file: Path, host: str) -> tuple[ssl.SSLContext, bytes]:
+    """Returns the context of the world's certificate, which is made the first time, and its SHA-256."""
+    if not file.exists():
+        write_whole(file, _new_certificate(host), mode=0o600)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        context.load_cert_chain(file)
+    except ssl.SSLError as error:
+        raise InvalidField("is damaged", field=str(file), remedy="delete it, and pass on the new links") from error
+    return context, hashlib.sha256(ssl.PEM_cert_to_DER_cert(file.read_text().partition("-----BEGIN P")[0])).digest()
+
+
+def _new_certificate(host: str) -> bytes:
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+    key = ec.generate_private_key(ec.SECP256R1())  # browsers take no certificate of Ed25519
+    name, now = x509.Name.from_rfc4514_string("CN=agent-world"), datetime.datetime.now(datetime.UTC)
+    times = now - datetime.timedelta(days=1), now + datetime.timedelta(days=800)  # Apple takes 825 days at most
+    made = (
+        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *times)
+        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(host))]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return made.public_bytes(Encoding.PEM) + key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
