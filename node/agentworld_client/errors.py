@@ -123,6 +123,7 @@ class VerificationFailed(AgentWorldError):
 _TOO_LARGE = 413
 _TOO_MANY = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
+_NO_TLS = "a gateway itself speaks http, not https"
 _RIGHT_ADDRESS = "give the address of a gateway; the one of a world on this machine is in `agentworld list`"
 
 
@@ -209,10 +210,9 @@ def unreachable(url: str, error: Exception) -> GatewayUnreachable:
         return GatewayUnreachable(f"no answer from {url} in time", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return GatewayUnreachable(f"no answer from {url}: there is no host of this name", remedy=check)
-    if isinstance(error, aiohttp.ServerFingerprintMismatch):
-        return GatewayUnreachable(f"{url} has another certificate than the link names", remedy="ask for a new link")
-    if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError):
-        return GatewayUnreachable(f"no secure connection to {url}", remedy="a gateway itself speaks http, not https")
+    if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError | aiohttp.ServerFingerprintMismatch):
+        remedy = "its certificate is not that of the link; ask for a new one" if "/invite/" in url else _NO_TLS
+        return GatewayUnreachable(f"no secure connection to {url}", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorError):
         if isinstance(error.os_error, ConnectionRefusedError):
             remedy = "start the world with `agentworld up`, or give the address of a gateway that runs"

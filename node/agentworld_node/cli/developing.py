@@ -59,6 +59,7 @@ from agentworld_node.cli.module_files import ModuleFile, Settings, needed_files,
 from agentworld_node.cli.output import Output, console, print_error, print_json
 from agentworld_node.cli.repeats import Repeats
 from agentworld_node.cli.script_hints import example_of, start_of
+from agentworld_node.cli.sharing import Share, invite
 from agentworld_node.cli.worlds import clear_world, log_to, small_world
 from agentworld_node.local.home import WorldFolder, last_port
 from agentworld_node.local.manifests import Reading
@@ -103,6 +104,7 @@ async def dev(
     everything: Annotated[
         bool, typer.Option("--all", help="Show all that happens, each time, also who moves where.")
     ] = False,
+    share: Share = False,
     output: OutputOption = Output.table,
 ) -> None:
     """Put rules into force at each save, and show what they do, until Ctrl-C.
@@ -125,6 +127,9 @@ async def dev(
             own = await stack.enter_async_context(_own_world(folder, files, settings or [], output))
             address, world = own[0], own[1]
         workshop = await stack.enter_async_context(_workshop(address, _name_of(files[0]), output))
+        if share and (behind := folder_behind(address)):
+            links = await invite(behind)
+            print_json(links.document) if output is Output.json else links.show()
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, ended.set)

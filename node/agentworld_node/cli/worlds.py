@@ -226,7 +226,9 @@ def _refuse_running(folder: Path) -> None:
         )
 
 
-def _start_detached(folder: Path, files: Sequence[Path], port: int | None, *, share: bool = False) -> subprocess.Popen[bytes]:
+def _start_detached(
+    folder: Path, files: Sequence[Path], port: int | None, *, share: bool = False
+) -> subprocess.Popen[bytes]:
     WorldFolder(folder).prepare()
     _refuse_running(folder)
     words = [sys.executable, "-m", "agentworld_node", "up", "--data", str(folder.absolute())]

@@ -25,7 +25,7 @@ YEAR_SECONDS = 365 * 24 * 3600
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
 _TO_LOOK = re.compile(
     r"/|/page/[^/]+|/openapi\.json|/v1/(actions|blobs|blocks|consensus|description|directories|events|evidence|genesis"
-    r"|head|revocations|state|status|timeline|writer)(/.*)?"
+    r"|head|revocations|state|status|time|timeline|writer)(/.*)?"
 )
 _PASSED = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
 _NOT_INVITED = "This world is open only by a link of its host, and an old link may have ended. Ask for a new one."

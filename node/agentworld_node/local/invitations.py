@@ -50,16 +50,21 @@ class Invitations:
         """Does what is wished; a typed error says why not."""
         if wish.off and not wish.renew:
             return await self.close()
-        kept = self._kept(wish)
-        if kept != self._open or wish.off:
-            await self.close()
+        kept, before = self._kept(wish), self._open
+        if kept == before:
+            return None
+        await self.close()
+        try:
             if not wish.off:
                 await self._begin(kept, is_fixed=":" in kept["at"])
-            try:
-                write_whole(self._file, json.dumps(kept).encode(), mode=0o600)
-            except OSError as error:
-                await self.close()
-                raise system_refused(error, "keeping the links", path=self._file) from error
+            write_whole(self._file, json.dumps(kept).encode(), mode=0o600)
+        except InvalidField:
+            if before and not wish.renew:  # a mistyped address does not shut out who is there
+                await self._begin(before, is_fixed=True)
+            raise
+        except OSError as error:
+            await self.close()
+            raise system_refused(error, "keeping the links", path=self._file) from error
         return None
 
     async def close(self) -> None:
@@ -83,7 +88,10 @@ class Invitations:
             kept |= {"at": wish.at or f"127.0.0.1:{kept['port']}", "public": wish.public.rstrip("/")}
         host, _, port = kept["at"].partition(":")
         kept |= {"host": own_address() if host == "auto" else host, "port": port or kept["port"]}
-        if not re.fullmatch(r"[1-9]\d*(\.\d+){3}:\d+", f"{kept['host']}:{kept['port']}"):
+        if (
+            not re.fullmatch(r"[1-9]\d*(\.\d+){3}:[1-9]\d*", f"{kept['host']}:{kept['port']}")
+            or int(kept["port"]) > 65535
+        ):
             remedy = "give one of this machine, like 192.168.1.5 or 192.168.1.5:8443, or auto"
             raise InvalidField("is no IPv4 address to be reached at", field="--at", value=kept["at"], remedy=remedy)
         return kept
@@ -93,7 +101,7 @@ class Invitations:
         try:
             context, digest = (None, b"") if kept["public"] else _secured(self._certificate, host)
             listening = socket.create_server((host, int(kept["port"])))
-        except (OSError, ValueError, OverflowError) as error:
+        except (OSError, ValueError) as error:
             if getattr(error, "errno", 0) == errno.EADDRINUSE and not is_fixed:
                 kept["port"] = "0"
                 return await self._begin(kept, is_fixed=True)
@@ -101,7 +109,6 @@ class Invitations:
             remedy = "name an address of this machine and a free port: agentworld share --at ADDRESS:PORT, or auto"
             raise InvalidField(says, field="--at", value=f"{host}:{kept['port']}", remedy=remedy) from error
         kept["port"] = str(listening.getsockname()[1])
-        kept["at"] = kept["at"].removesuffix(":0")
         here, mine = f"{host}:{kept['port']}", {name: kept[name] for name in ("play", "look")}
         self._door, self._open = Door(mine, self._gateway), kept
         await self._door.open(listening, context)
@@ -119,7 +126,9 @@ def own_address() -> str:
     for name, *_ in sorted(routes, key=lambda route: (route[7], int(route[6]))):  # by mask, then by metric
         with socket.socket(type=socket.SOCK_DGRAM) as asking:
             try:
-                return socket.inet_ntoa(fcntl.ioctl(asking, _ADDRESS_OF_INTERFACE, name.encode().ljust(40, b"\0"))[20:24])
+                return socket.inet_ntoa(
+                    fcntl.ioctl(asking, _ADDRESS_OF_INTERFACE, name.encode().ljust(40, b"\0"))[20:24]
+                )
             except OSError:
                 continue  # it has no address
     raise NotAvailable("this machine is in no network", remedy="connect it, or: agentworld share --at ADDRESS")

@@ -1,9 +1,10 @@
-// Acting from the browser: the key is made here, and stays in this browser unless a copy is wanted.
+// Acting from the browser: keys are made here, and stay in this browser unless a copy is wanted.
 
-import { Agent, get, makeKey, readKey } from "./client.js";
-import { el, facts } from "./dom.js";
+import { Agent, get, hex, makeKey, readKey } from "./client.js";
+import { el } from "./dom.js";
 import { payloadInputs } from "./fields.js";
-import { words } from "./world.js";
+import { entriesOf } from "./gateway.js";
+import { view } from "./view.js";
 
 const EXAMPLES = {
   "object.create": { object_id: "lamp", data: { lit: false, position: [0, 0] } },
@@ -11,8 +12,9 @@ const EXAMPLES = {
   "agent.move": { to: [3, 4] },
 };
 
-// A mailbox with 256 messages takes no more. So of more than MANY only the newest KEPT stay.
-const [MANY, KEPT] = [128, 64];
+// Before these rules, a mailbox with 256 messages takes no more. So of more than MANY only the newest KEPT stay.
+const [MAIL_MAKES_ROOM, MANY, KEPT] = [3, 128, 64];
+const MOST = 100; // agents that are taken over at once
 
 function store(mode, work) {
   return new Promise((done, fail) => {
@@ -27,57 +29,143 @@ function store(mode, work) {
   });
 }
 
-/** The agent of this browser in a world. */
+const entryOf = async (key) => (await get(`v1/state?prefix=${key}&limit=1`)).entries.find((one) => one.key === key);
+
+/** The people of this browser in a world, and the one of them who acts. */
 export class Myself extends Agent {
-  /** Returns the agent that this browser has, or one without an id. */
+  people = null; // each {id, key, publicKey, used, read, mail}; null while the gateway has not said who is here
+  kept = []; // also of other worlds, and who has left
+
   static async of(world, genesis) {
-    const kept = await store("readonly", (agents) => agents.get(genesis)).catch(() => null);
-    return Object.assign(new Myself({ world, id: null, ...kept }), { genesis });
+    const me = Object.assign(new Myself({ world, id: null }), { genesis });
+    const all = await store("readonly", (agents) => agents.getAll()).catch(() => []);
+    me.kept = all.map((one) => (one.genesis === genesis ? one : { ...one, used: 0, read: "" }));
+    await me.find().catch(() => {}); // it is tried again, and the first line says that the gateway does not answer
+    offer(me.people ?? []);
+    return me;
+  }
+
+  /** Finds who is in this world with a key that is kept: so one is oneself in a fork, too. */
+  async find() {
+    view.mayAct = (await fetch("./", { method: "HEAD" })).headers.get("Agentworld-May") !== "look";
+    this.trims = ((await entryOf("rules"))?.value.number ?? 0) < MAIL_MAKES_ROOM;
+    const kept = view.mayAct ? this.kept.toSorted((a, b) => b.used - a.used) : [];
+    const found = await Promise.all(kept.map(({ id }) => entryOf(`agent/${id}`)));
+    const here = kept.filter((one, at) => found[at]?.value.public_key === hex(one.publicKey));
+    this.people = here.filter((one) => one === here.find(({ id }) => id === one.id));
+    if (!this.person) this.be(this.people[0]);
+  }
+
+  get person() {
+    return this.people?.find(({ id }) => id === this.id);
+  }
+
+  be(person) {
+    Object.assign(this, { id: person?.id ?? null, key: person?.key, publicKey: person?.publicKey });
+    if (person) this.keep(Object.assign(person, { used: Date.now() }));
+  }
+
+  /** Stores somebody, whose key cannot be read out any more; false where the browser stores nothing. */
+  keep({ id, key, publicKey, used = 0, read = "" }) {
+    const { genesis } = this;
+    const put = (agents) => agents.put({ id, key, publicKey, used, read, genesis }, `${genesis} ${id}`);
+    return store("readwrite", put).then(() => true, () => false);
+  }
+
+  /** Takes over those of these who are in this world, and is the first of them; false when none is. */
+  async adopt(given) {
+    this.kept.unshift(...given.map(({ id, key, publicKey }) => ({ id, key, publicKey, used: Date.now(), read: "" })));
+    await this.find();
+    const taken = this.people.filter((one) => given.some(({ key }) => key === one.key));
+    this.isKept = (await Promise.all(taken.map((one) => this.keep(one)))).every(Boolean);
+    if (taken.length) this.be(taken[0]);
+    return taken.length > 0;
   }
 
   /**
-   * Registers an agent with a new key, or with that of a file, whose agent may be here already. With `copy` the key is
-   * also saved as a file. Returns what else the person has to know.
+   * Takes over the agents of key files; without any, registers one with a file's key or a new one, of which `copy`
+   * saves a file. Returns what else the person has to know.
    */
-  async join(id, position, { file, copy }) {
-    // A key that was made for an attempt without an answer may have joined. What is kept cannot be read out any more.
-    const { key, publicKey, pem } = file ? await readKey(await file.text()) : (this.made ??= await makeKey());
-    try {
-      await new Agent({ world: this.world, id, key, publicKey }).act("agent.register", { position });
-    } catch (error) {
-      if (error.code === "unauthorized") throw new Error(`the name ${id} is taken, by another key`);
+  async join(id, position, { files, copy, look }) {
+    const given = await Promise.all([...files].map(async (file) => readKey(await file.text())));
+    const { entries } = given.length ? await entriesOf("agent/", null) : { entries: [] };
+    const theirs = given.flatMap((one) =>
+      entries.filter(({ value }) => value.public_key === hex(one.publicKey)).map(({ key }) => ({ ...one, id: key.slice(6) })));
+    if (await this.adopt(theirs.sort((a, b) => (b.id === id) - (a.id === id)).slice(0, MOST))) return "";
+    // Who has left has the name still. And a key that was made for an attempt without an answer may have joined.
+    const before = this.kept.find((one) => one.id === id && one.used);
+    const { key, publicKey, pem } = given[0] ?? before ?? (this.made ??= await makeKey());
+    await new Agent({ world: this.world, id, key, publicKey }).act("agent.register", { position }).catch((error) => {
+      if (error.code === "unauthorized" && error.message.includes("another key"))
+        throw new Error(`the name ${id} is taken: choose another, or say below how it is yours`);
       if (error.code !== "already_exists") throw error;
-    }
-    Object.assign(this, { id, key, publicKey });
-    const keeping = store("readwrite", (agents) => agents.put({ id, key, publicKey }, this.genesis));
-    const isKept = await keeping.then(() => true, () => false);
-    if (pem && (copy || !isKept)) download(`${id}.pem`, pem);
-    return isKept ? "" : `This browser stores nothing for this page. To be ${id} again, join with the file of the key.`;
+    });
+    this.made = null;
+    await this.adopt([{ id, key, publicKey }]);
+    if (pem && (copy || !this.isKept)) download(`${id}.pem`, pem);
+    if (!this.isKept) return `This browser stores nothing for this page. To be ${id} again, join with the file of the key.`;
+    if (!Object.keys(look).length) return "";
+    const dressed = this.act("object.create", { object_id: id, data: look });
+    return dressed.then(() => "", (error) => `You have joined, without your icon and colour: ${error.message}`);
   }
 
-  /** Shows the messages that wait, and removes old ones before nobody can write any more. */
-  async readMail(box) {
-    const { entries } = await get(`v1/state?prefix=mail/${this.id}/&limit=256`);
-    if (box) showMessages(box, entries.slice(-KEPT).reverse());
-    if (entries.length <= MANY || this.isClearing) return;
-    this.isClearing = true;
+  /** Reads somebody's messages, and removes old ones where a full mailbox would take no more. */
+  async readMail(person) {
+    const { entries } = await get(`v1/state?prefix=mail/${person.id}/&limit=256`);
+    person.mail = entries.slice(-KEPT).reverse();
+    if (!this.trims || entries.length <= MANY || person.isClearing) return;
+    person.isClearing = true;
+    const agent = person === this.person ? this : new Agent({ world: this.world, ...person });
     try {
-      await this.act("mailbox.clear", { up_to: Number(entries.at(-KEPT - 1).key.split("/")[2]) });
+      await agent.act("mailbox.clear", { up_to: Number(entries.at(-KEPT - 1).key.split("/")[2]) });
     } catch (error) {
       if (error.code !== "not_found") throw error; // another program of this agent was faster
     } finally {
-      this.isClearing = false;
+      person.isClearing = false;
     }
   }
 }
 
-/** Shows messages in a box, unless it shows them already: who reads or marks them is not disturbed. */
-function showMessages(box, entries) {
-  const newest = entries[0]?.key;
-  if (box.newest === newest) return;
-  box.newest = newest;
-  const rows = entries.map(({ value }) => [value.from, words(value.body)]);
-  box.replaceChildren(...(rows.length ? [el("h3", { textContent: "Messages" }), facts(rows)] : []));
+// A browser keeps apart what it stores for each address. So the page of the other one hands keys over, when the person
+// says so; they cannot be read out there or here.
+
+const HANDING = "agent-world-keys";
+const HERE = ["127.0.0.1", "localhost", "[::1]"];
+
+function fetchPeople(address) {
+  const { origin } = new URL(address);
+  const other = open(address, HANDING, "popup,width=520,height=420");
+  if (!other) throw new Error("the browser has not opened the other page; allow pop-ups here");
+  const ended = new AbortController();
+  return new Promise((done) => {
+    const hear = ({ source, origin: from, data }) =>
+      source === other && from === origin && (data === "ready" ? other.postMessage(HANDING, origin) : done(data));
+    addEventListener("message", hear, { signal: ended.signal });
+    const looking = setInterval(() => other.closed && done([]), 500);
+    ended.signal.onabort = () => clearInterval(looking);
+  }).finally(() => (ended.abort(), other.close()));
+}
+
+/** Offers the people of this page to the page of this machine that has opened it for that. */
+function offer(people) {
+  if (window.name !== HANDING || !opener) return;
+  onmessage = async ({ source, origin, data }) => {
+    if (source !== opener || data !== HANDING || ![...HERE, location.hostname].includes(new URL(origin).hostname)) return;
+    const question = `May the page at ${origin} act as ${people.map(({ id }) => id).join(", ")}, from now on?`;
+    const given = people.length && (await agreed(question, "Allow")) ? people : [];
+    opener.postMessage(given.map(({ id, key, publicKey }) => ({ id, key, publicKey })), origin);
+  };
+  opener.postMessage("ready", "*");
+}
+
+/** Asks before something that cannot be undone. */
+export function agreed(question, yes) {
+  const buttons = [el("button", {}, "Cancel"), el("button", { className: "main", value: "yes" }, yes)];
+  const box = el("dialog", {}, el("p", {}, question), el("div", { className: "pair" }, ...buttons));
+  document.body.append(box);
+  box.showModal();
+  for (const button of buttons) button.onclick = () => box.close(button.value);
+  return new Promise((done) => (box.onclose = () => done(box.returnValue === "yes"))).finally(() => box.remove());
 }
 
 function download(name, text) {
@@ -94,9 +182,9 @@ function form(fields, label, send) {
     event.preventDefault();
     button.disabled = true;
     says.className = "soft";
-    says.textContent = "Waiting for a block …";
+    says.textContent = "Waiting …";
     try {
-      says.textContent = await send();
+      says.textContent = (await send()) ?? "";
       says.className = "good";
     } catch (error) {
       says.textContent = error.message;
@@ -110,21 +198,35 @@ function form(fields, label, send) {
 
 const labelled = (text, input) => el("label", {}, text, input);
 
-/** Returns the form to join with; `joined` is called afterwards, with what else the person has to know. */
-export function joinForm(me, position, joined) {
+const ICONS = ["🙂", "😎", "🧙", "🤖", "🦊", "🐻", "🐱", "🐸", "🦉", "🐙", "🌻", "⭐"];
+const COLOURS = ["tomato", "orange", "gold", "seagreen", "teal", "royalblue", "orchid", "hotpink", "sienna"];
+const choice = (name, none, all) => el("select", { name }, new Option(none, ""), ...all.map((one) => new Option(one)));
+
+/** Returns the forms to join with; `joined` is called afterwards, with what else the person has to know. */
+export function joinForms(me, position, joined) {
   const guest = `guest-${100 + crypto.getRandomValues(new Uint16Array(1))[0] % 900}`;
   const title = "small letters, digits and hyphens, at most 63";
   const name = el("input", { value: guest, required: true, pattern: "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?", title });
+  name.oninput = () => (name.value = name.value.toLowerCase().replaceAll(" ", "-")); // phones begin with a capital
+  const [icon, color] = [choice("icon", "first letter", ICONS), choice("color", "any", COLOURS)];
   const copy = el("input", { type: "checkbox" });
-  const file = el("input", { type: "file", accept: ".pem" });
+  const file = el("input", { type: "file", accept: ".pem", multiple: true });
   file.onchange = () => (name.value = file.files[0]?.name.match(/^[a-z0-9-]+/)?.[0] ?? name.value);
-  const about = el("p", {}, "Become an agent of this world. Your key is made here and stays in this browser.");
-  const keep = el("label", { className: "check" }, copy, "Save a copy of the key as a file, for other programs");
-  const fields = [about, labelled("Name", name), keep, labelled("Or join with the file of a key that you have", file)];
-  return form(fields, "Join", async () => {
-    joined(await me.join(name.value, position, { file: file.files[0], copy: copy.checked }));
-    return `You are ${name.value}.`;
+  const looks = el("div", { className: "pair" }, labelled("Icon", icon), labelled("Colour", color));
+  const keep = el("label", { className: "check" }, copy, "Save my key as a file, too; else it is only in this browser");
+  const join = form([labelled("Name", name), looks, keep], "Join", async () => {
+    const look = Object.fromEntries([icon, color].filter(({ value }) => value).map((one) => [one.name, one.value]));
+    joined(await me.join(name.value, position, { files: file.files, copy: copy.checked, look }));
   });
+  const where = el("small", {}, "Choose them, then Join. Programs keep theirs in ~/.local/share/agentworld/.agents");
+  join.append(el("h3", {}, "Somebody who is here already"), el("label", {}, "Files of keys", file, where));
+  const usual = location.host === "127.0.0.1:8080" ? "http://localhost:8080" : "http://127.0.0.1:8080";
+  const address = el("input", { type: "url", name: "address", required: true, pattern: "https?://.+", value: usual });
+  const bring = form([labelled("Or my people at another address, as before a fork", address)], "Bring them", async () => {
+    if (!(await me.adopt(await fetchPeople(address.value)))) throw new Error("nobody of this world has come from there");
+    joined("");
+  });
+  return HERE.includes(location.hostname) ? [join, bring] : [join];
 }
 
 /** Returns the kinds of actions with their schemas; of several for one kind, the last that names its fields. */
@@ -136,7 +238,7 @@ function actionsOf({ actions, modules }) {
   return found;
 }
 
-let lastKind = "message.send";
+let lastKind = null;
 
 /** Returns the form to act with; the examples are actions that others have taken, and `to` somebody to write to. */
 export function actForm(me, description, to, examples) {
@@ -145,24 +247,26 @@ export function actForm(me, description, to, examples) {
   const families = [...schemas.keys()].filter((one) => one.endsWith("*"));
   const isOfFamily = (kind) => families.some((one) => kind.startsWith(one.slice(0, -1)));
   const kinds = new Set([...schemas.keys(), ...Object.keys(examples).filter(isOfFamily)]);
-  const options = [...kinds].filter((one) => !one.endsWith("*") && one !== "agent.register").sort();
+  const isUsual = (one) => Object.hasOwn(description.actions, one); // those of the world's own rules come first
+  const options = [...kinds].filter((one) => !/\*$|^agent\.(register|leave)$/.test(one)).sort((a, b) => isUsual(a) - isUsual(b));
   const kind = el("select", { id: "kind" }, ...options.map((one) => new Option(one)), new Option("other …", ""));
   const other = el("input", { id: "other-kind", required: true });
   const box = el("div", { className: "fields" });
   let payload;
   const fill = () => {
-    const schema = schemas.get((lastKind = kind.value)) ?? {};
+    const schema = schemas.get(kind.value) ?? {};
     let inputs;
     [inputs, payload] = payloadInputs(schema, known[kind.value]);
     box.replaceChildren(kind.value ? el("p", {}, schema.description ?? "") : labelled("Kind", other), ...inputs);
   };
-  kind.value = options.includes(lastKind) ? lastKind : "message.send";
+  kind.value = options.includes(lastKind) ? lastKind : isUsual(options[0]) ? "message.send" : options[0];
   kind.oninput = () => {
+    lastKind = kind.value;
     fill();
     kind.form.querySelector("[role=status]").textContent = "";
   };
   fill();
-  const about = el("p", { textContent: "Click on the map to walk, or use the arrow keys there." });
+  const about = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
   return form([about, labelled("Action", kind), box], "Sign and send", async () => {
     const { height, results = {} } = await me.act(kind.value || other.value, payload());
     const answers = Object.entries(results).map(([module, answer]) => ` ${module} answers ${words(answer)}.`);

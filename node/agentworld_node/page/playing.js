@@ -1,10 +1,11 @@
 // Somebody's own part in the world: joining, walking, acting and messages.
 
-import { actForm, joinForm } from "./acting.js";
+import { actForm, agreed, joinForms } from "./acting.js";
 import { ActionNotTaken } from "./client.js";
 import { show } from "./details.js";
-import { $, el } from "./dom.js";
-import { notify, onDraw, view } from "./view.js";
+import { $, el, sync } from "./dom.js";
+import { later, notify, onDraw, view } from "./view.js";
+import { words } from "./world.js";
 
 const MAIL_MS = 3000;
 
@@ -13,24 +14,56 @@ let map = null;
 /** Names the map in whose middle people join. */
 export const playOn = (shown) => (map = shown);
 
+const unread = ({ mail = [], read }) => mail.filter(({ key }) => key > read).length;
+const counted = (text, count) => (count ? `${text} · ${count} new` : text);
+const who = el("select", { id: "who", ariaLabel: "Who acts" });
+const mail = el("ul", { id: "mail", ariaLabel: "Messages" });
+let again = () => {}; // shows the forms anew
+
 export function showActing(choose) {
-  if (view.me.id) {
-    const taken = view.live.rows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
-    const examples = Object.fromEntries(taken.map(({ payload }) => [payload.kind, payload.payload]));
-    const someone = [...view.live.agents.keys()].find((id) => id !== view.me.id) ?? view.me.id;
-    show(view.me.id, actForm(view.me, view.described, someone, examples), el("div", { id: "mail" }));
-    readMail();
-    return;
+  const { me, live, chosen, described } = view;
+  again = (more) => choose({ acting: true, ...more });
+  if (!me.id || chosen.joining) {
+    return show("Join this world", ...joinForms(me, map.centre.map(Math.round), (says) => (notify(says), again())));
   }
-  show("Join this world", joinForm(view.me, map.centre.map(Math.round), (says) => {
-    notify(says);
-    choose({ acting: true });
-  }));
+  const taken = live.rows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
+  const examples = Object.fromEntries(taken.map(({ payload }) => [payload.kind, payload.payload]));
+  const someone = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
+  const add = el("button", { onclick: () => again({ joining: true }) }, "Add a person");
+  const leaving = el("button", { onclick: leave, hidden: !described.actions["agent.leave"] }, "Leave");
+  who.onchange = () => again(me.be(me.people.find(({ id }) => id === who.value)));
+  show(me.id, el("div", { className: "people pair" }, who, add, leaving), mail, actForm(me, described, someone, examples));
+  readMail(me.person);
 }
 
-async function readMail() {
-  if (!view.me?.id) return;
-  await view.me.readMail($("mail")).catch((error) => {
+async function leave() {
+  if (!(await agreed(`Does ${view.me.id} leave this world? What ${view.me.id} has here may be lost.`, "Leave"))) return;
+  await view.me.act("agent.leave", {}).then(findPeople).catch((error) => notify(error.message));
+}
+
+async function findPeople() {
+  const { me } = view;
+  const [id, count] = [me.id, me.people?.length];
+  await me.find();
+  if (id && id !== me.id) notify(`${id} has left this world.`);
+  if (view.chosen.acting && count !== me.people.length) again();
+  later();
+}
+
+function letter({ value: { from, body } }) {
+  const answer = () => {
+    Object.assign($("kind"), { value: "message.send" }).oninput();
+    const { elements } = $("kind").form;
+    elements.to.value = from;
+    Object.assign(elements.body, { value: "" }).focus();
+  };
+  const text = el("p", {}, el("b", {}, from), " ", words(body));
+  return el("li", {}, text, el("button", { className: "plain mark", onclick: answer }, "Answer"));
+}
+
+async function readMail(person) {
+  if (!person) return;
+  await view.me.readMail(person).then(later, (error) => {
     // Where the gateway does not answer, the first line says so.
     if (error instanceof ActionNotTaken) notify(`Old messages cannot be removed: ${error.message}`);
   });
@@ -49,5 +82,27 @@ $("map").onkeydown = (event) => {
   walk([place[0] + step[0], place[1] + step[1]]);
 };
 
-onDraw(() => ($("act").textContent = view.me?.id ? `Act as ${view.me.id}` : "Join"));
-setInterval(readMail, MAIL_MS); // also of a hidden page: others want to write to its agent
+onDraw(() => {
+  const { me } = view;
+  const { person } = me;
+  const people = me.people ?? [];
+  sync(mail, person?.mail ?? [], ({ key }) => key, letter);
+  if (person && unread(person) && view.chosen.acting && mail.isConnected && !document.hidden)
+    me.keep(Object.assign(person, { read: person.mail[0].key }));
+  const named = (option, one) => option.text === counted(one.id, unread(one)) || (option.text = counted(one.id, unread(one)));
+  sync(who, people, ({ id }) => id, ({ id }) => new Option(id, id), named);
+  if (who.value !== me.id) who.value = me.id;
+  const count = people.reduce((sum, one) => sum + unread(one), 0);
+  Object.assign($("act"), { hidden: !view.mayAct, textContent: me.id ? counted(`Act as ${me.id}`, count) : "Join" });
+  $("act").classList.toggle("main", count > 0 || !me.id);
+  document.title = count ? `(${count}) ${me.world}` : me.world;
+});
+
+// Also on a hidden page: others want to write to its people. Of those who do not act, one is looked after each time.
+let turn = 0;
+setInterval(() => {
+  const { me, live } = view;
+  if (!live) return;
+  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) findPeople().catch(() => {}); // the next time, then
+  for (const person of new Set([me.person, me.people?.[turn++ % me.people.length]])) readMail(person);
+}, MAIL_MS);

@@ -1,0 +1,94 @@
+"""A browser on another host comes into a world by its link. Runs in namespaces of its own, with no way out."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from tests.browser import Chromium, page
+from tests.integration.blackbox.isolation import is_inside
+from tests.integration.blackbox.machines import NAMESPACES, open_network, run
+from tests.integration.worlds import CLI
+
+HOST = "198.18.0.10"
+THERE = ("nsenter", f"--net={NAMESPACES / 'host'}")
+
+
+class Guest(Chromium):
+    @staticmethod
+    def options(profile: Path) -> list[str]:
+        return [f"{one}, EXCLUDE {HOST}" if "resolver-rules" in one else one for one in Chromium.options(profile)]
+
+
+def on_the_host(*words: str) -> str:
+    return subprocess.run([*THERE, *CLI, *words], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def plug_in_the_host() -> None:
+    open_network()
+    run("ip", "netns", "add", "host")
+    run("ip", "link", "add", "port", "type", "veth", "peer", "name", "eth0", "netns", "host")
+    run("ip", "link", "set", "port", "master", "hub", "up")
+    run(*THERE, "ip", "addr", "add", f"{HOST}/24", "dev", "eth0")
+    for device in ("eth0", "lo"):
+        run(*THERE, "ip", "link", "set", device, "up")
+
+
+async def visit(folder: Path, links: dict[str, str]) -> None:
+    async with aiohttp.ClientSession() as session:
+        with pytest.raises(aiohttp.ClientConnectorError):
+            await session.get(f"http://{HOST}:8080/v1/status")
+    async with page(folder, Guest) as seen:
+        await seen.open(f"https://{HOST}:8443/")
+        await seen.click("#details-button")  # of the browser's warning
+        await seen.click("#proceed-link")
+        await seen.shows("body", "This world is open only by a link of its host")
+
+        await seen.open(links["play"])
+        await seen.shows("#world", "aurora")
+        assert await seen.run("location.href + document.cookie") == f"https://{HOST}:8443/"
+        seen.problems.clear()
+        await seen.click("#act", "Join")
+        await seen.put("#details input", "ivy")
+        await seen.click("#details button", "Join")
+        await seen.shows("#events li", "joined")
+        await seen.shows("#act", "Act as ivy")
+        await seen.run("document.querySelector('#map').focus()")
+        await seen.press("ArrowRight")
+        await seen.put("#details [name=to]", "ada")
+        await seen.put("#details [name=body]", "hello from afar")
+        await seen.click("#details button", "Sign and send")
+        await seen.shows("#events li", "wrote to ada: hello from afar")
+        assert not seen.problems
+
+        await seen.open(links["look"])
+        await seen.shows("#events li", "hello from afar")
+        assert await seen.run("document.querySelector('#act').hidden")
+
+
+def main(folder: Path) -> None:
+    assert is_inside()
+    os.environ["XDG_DATA_HOME"] = str(folder / "home")
+    os.environ.pop("AGENTWORLD_SHARE_AT", None)
+    plug_in_the_host()
+    gateway = ("--gateway", "http://127.0.0.1:8080")
+    links = json.loads(on_the_host("up", "--detach", "--share", "--data", str(folder / "world"), "-o", "json"))[
+        "shared"
+    ]
+    assert links["play"].startswith(f"https://{HOST}:8443/invite/")
+    on_the_host("submit", *gateway, "--agent", "ada", "agent.register", '{"position": [0, 0]}')
+    asyncio.run(visit(folder, links))
+    (moved,) = map(json.loads, on_the_host("events", "agent.moved", *gateway, "-o", "json").splitlines())
+    assert moved["agent_id"] == "ivy"
+    on_the_host("down", "--data", str(folder / "world"))
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

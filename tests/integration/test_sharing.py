@@ -1,0 +1,180 @@
+"""A world that is shared: who comes in by which link, from another host, and through a proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import json
+import os
+import re
+import socket
+import ssl
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from yarl import URL
+
+from agentworld_client.errors import GatewayUnreachable
+from agentworld_client.gateway import GatewayClient
+from agentworld_node.api.server import OPERATIONS
+from tests.browser import Chromium, page
+from tests.integration.blackbox import isolation
+from tests.integration.worlds import CLI, LocalWorld, run_cli, until, world
+from tests.system_packages import provide
+
+ROOT = Path(__file__).parents[2]
+JOIN = ("--agent", "ada", "agent.register", '{"position": [0, 0]}')
+
+
+@pytest.fixture(autouse=True)
+def on_loopback(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("AGENTWORLD_SHARE_AT", "127.0.0.1")
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+
+
+async def share(local: LocalWorld, *words: str) -> dict[str, str]:
+    done = await run_cli("share", "--data", str(local.data), "-o", "json", *words)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return json.loads(done.stdout)["shared"]
+
+
+async def answer(address: str, method: str = "GET", **more: Any) -> tuple[int, str]:
+    """Asks as a browser that was told to go on."""
+    async with (
+        aiohttp.ClientSession() as session,
+        session.request(method, URL(address, encoded=True), ssl=False, allow_redirects=False, **more) as response,
+    ):
+        return response.status, await response.text()
+
+
+async def test_each_link_allows_what_it_says_and_nothing_else_does(tmp_path: Path) -> None:
+    async with LocalWorld(tmp_path, world(1)) as local:
+        state = await local.up()
+        assert not state.shared
+        assert not list(local.data.glob("share.*"))
+        said = await run_cli("up", "--share", "--data", str(local.data))
+        links = (await local.control().world()).shared
+        play, look, door = links["play"], links["look"], str(URL(links["play"]).origin())
+        assert all(text in said.stdout for text in (*links.values(), "█"))
+        assert look in (await run_cli("status", "-g", state.gateway)).stdout
+        assert {file.stat().st_mode & 0o777 for file in local.data.glob("share.*")} == {0o600}
+        shown = await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", URL(door).port))
+        assert hashlib.sha256(ssl.PEM_cert_to_DER_cert(shown)).digest().hex(":").upper() == links["fingerprint"]
+
+        for operation in OPERATIONS:
+            path, method = re.sub(r"\{.*\}", "1", operation.path), operation.route.method
+            for start in (door, f"{door}/invite/wrong", f"{door}/invite/"):
+                status, text = await answer(start + path, method)
+                assert (status, "only by a link of its host" in text) == (403, True), path
+        for path in ("/metrics", "/v1/peers", "/v1/audit", "/v1/dead-letters", "/readyz"):
+            assert (await answer(play + path))[0] == 403
+        for path in ("/v1/state/../../metrics", "/v1/state/%2e%2e/%2e%2e/metrics", "/page/..%2Fmetrics"):
+            assert (await answer(play + path))[0] == 404
+        assert (await answer(f"{play}/control/v1/writer", "POST"))[0] == 403
+
+        refused = await run_cli("submit", "-g", look, *JOIN)
+        assert "this link is for looking" in refused.stderr
+        assert (await run_cli("submit", "-g", play, *JOIN)).returncode == 0
+        assert (await run_cli("verify", "--replay", "-g", look)).returncode == 0
+        other = f"{play.rpartition('.')[0]}.{base64.urlsafe_b64encode(bytes(32)).decode()[:43]}"
+        async with GatewayClient(other, patience=0) as client:
+            with pytest.raises(GatewayUnreachable, match="/invite/….*its certificate is not that of the link"):
+                await client.status()
+
+
+async def test_links_outlast_a_restart_and_end_when_they_are_renewed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with LocalWorld(tmp_path, world(1)) as local:
+        links = (await local.up("--share")).shared
+        await local.down()
+        assert not (await local.up()).shared
+        monkeypatch.delenv("AGENTWORLD_SHARE_AT")  # the world remembers it
+        assert json.loads((local.data / "share.json").read_text())["at"] == "127.0.0.1"
+        assert await share(local) == links
+        for words, says in (
+            (("--at", "here"), "is no IPv4 address"),
+            (("--at", "127.0.0.1:99999"), "is no IPv4 address"),
+            (("--public", "http://localhost"), "is no address with https"),
+            (("--at", (await local.control().world()).gateway.removeprefix("http://")), "nothing can listen there"),
+        ):
+            assert says in (await run_cli("share", "--data", str(local.data), *words)).stderr
+        assert (await local.control().world()).shared == links
+
+        async with aiohttp.ClientSession() as session, session.get(f"{links['look']}/v1/events", ssl=False) as stream:
+            assert stream.status == 200
+            new = await share(local, "--renew")
+            with pytest.raises(aiohttp.ClientPayloadError):
+                await stream.read()
+        assert new["fingerprint"] == links["fingerprint"]
+        for name in ("look", "play"):
+            assert [(await answer(f"{one[name]}/v1/status"))[0] for one in (links, new)] == [403, 200]
+        assert await share(local, "--off") == {}
+        with pytest.raises(aiohttp.ClientConnectorError):
+            await answer(new["play"])
+        await run_cli("reset", "--yes", "--data", str(local.data))
+        assert not list(local.data.glob("share.*"))
+
+
+async def test_dev_shares_the_world_of_its_rules(tmp_path: Path) -> None:
+    rules = tmp_path / "rules.py"
+    rules.write_text('from agentworld import on\n\n\n@on("town.wave")\ndef wave(state, action):\n    return 1\n')
+    async with LocalWorld(tmp_path, world(1)) as local:
+        words = ("dev", str(rules), "--share", "-g", (await local.up()).gateway, "-o", "json")
+        process = await asyncio.create_subprocess_exec(*CLI, *words, stdout=subprocess.PIPE)
+        try:
+            links = json.loads(await process.stdout.readline())["shared"]
+            assert (await answer(f"{links['look']}/v1/status"))[0] == 200
+        finally:
+            process.terminate()
+            await process.communicate()
+
+
+def test_a_browser_on_another_host_comes_in_walks_and_speaks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if missing := isolation.prepare() or provide({"chromium": "chromium"}):
+        pytest.skip(missing)
+    monkeypatch.chdir(ROOT)
+    assert isolation.run_inside("tests.integration.guest", [str(tmp_path)]) == 0
+
+
+ON_THIS_MACHINE = "{\nadmin off\nlocal_certs\nskip_install_trust\nauto_https disable_redirects\n}\n"
+
+
+async def test_behind_the_proxy_of_the_manual_visitors_need_a_link_too(tmp_path: Path) -> None:
+    if missing := provide({"caddy": "caddy"}):
+        pytest.skip(missing)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        public = f"https://localhost:{free.getsockname()[1]}"
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        await local.up()
+        links = await share(local, "--public", public)
+        recipe = re.search(r"```caddyfile\n(.*?)```", (ROOT / "docs/sharing.md").read_text(), re.DOTALL)[1]
+        recipe = recipe.replace("town.example.org {", f"{public} {{\nbind 127.0.0.1")
+        (tmp_path / "Caddyfile").write_text(ON_THIS_MACHINE + recipe.replace("127.0.0.1:8443", links["to"]))
+        caddy = await asyncio.create_subprocess_exec(
+            "caddy", "run", cwd=tmp_path, env=os.environ | {"XDG_CONFIG_HOME": str(tmp_path / "home")}
+        )
+        try:
+
+            async def stranger() -> tuple[int, str] | None:
+                assert caddy.returncode is None
+                try:
+                    return await answer(f"{public}/v1/state")
+                except aiohttp.ClientConnectionError:
+                    return None
+
+            assert (await until(stranger, "the proxy answers"))[0] == 403
+            await seen.call("Security.setIgnoreCertificateErrors", ignore=True)  # the proxy's own, here
+            await seen.open(links["play"])
+            await seen.shows("#world", "aurora")
+            await seen.click("#act", "Join")
+            await seen.click("#details button", "Join")
+            await seen.shows("#events li", "joined")
+            assert await seen.run("location.href") == f"{public}/"
+        finally:
+            caddy.kill()
+            await caddy.wait()
