@@ -15,6 +15,7 @@ import pytest
 from tests.browser import Chromium, page
 from tests.integration.blackbox.isolation import is_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
+from tests.integration.test_playing import join
 from tests.integration.worlds import CLI
 
 HOST = "198.18.0.10"
@@ -56,10 +57,9 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         assert await seen.run("location.href + document.cookie") == f"https://{HOST}:8443/"
         seen.problems.clear()
         await seen.click("#act", "Join")
-        await seen.put("#details input", "ivy")
-        await seen.click("#details button", "Join")
+        await join(seen, "ivy")
         await seen.shows("#events li", "joined")
-        await seen.shows("#act", "Act as ivy")
+        await seen.shows("#details-title", "ivy")
         await seen.run("document.querySelector('#map').focus()")
         await seen.press("ArrowRight")
         await seen.put("#details [name=to]", "ada")

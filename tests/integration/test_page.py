@@ -209,7 +209,7 @@ async def test_a_browser_that_lacks_something_is_told_what_has_it(tmp_path: Path
 
 
 async def test_who_is_steered_by_hand_is_somebody_of_before_and_does_not_go_deaf(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"rules": 2})) as local:
         state = await local.up()
         rosa, bob = keys.generate(), keys.generate()
         keys.save(rosa, tmp_path / "rosa.pem")
@@ -239,7 +239,7 @@ async def test_who_is_steered_by_hand_is_somebody_of_before_and_does_not_go_deaf
                 ]
                 receipts = await submit_all(friend.client, letters, wait=True)
                 assert all(receipt["ok"] for receipt in receipts), receipts
-                await seen.shows("#details td", f"letter {part}-119")
+                await seen.shows("#mail li", f"letter {part}-119")
                 await until(has_room, "old messages are removed")
         (refused,) = seen.problems
         assert "403" in refused

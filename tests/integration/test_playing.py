@@ -1,0 +1,154 @@
+"""Playing in a real browser: several people, those of programs and of other addresses, messages, and leaving."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from tests.browser import Chromium, Page, page
+from tests.integration.worlds import LocalWorld, run_cli, until, world
+
+
+async def join(seen: Page, name: str, **look: str) -> None:
+    """Fills in the form to join with, once it is there."""
+    await seen.shows("#details button", "Join")
+    await seen.put("#details input", name)
+    for field, value in look.items():
+        await seen.put(f"#details [name={field}]", value)
+    await seen.click("#details button", "Join")
+
+
+async def switch(seen: Page, name: str) -> None:
+    await seen.shows("#who", name)
+    await seen.run(f"{{ who.value = '{name}'; who.dispatchEvent(new Event('change')); }}")
+    await seen.shows("#act", f"Act as {name}")
+
+
+async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        gateway = (await local.up()).gateway
+        await seen.open(gateway)
+        await seen.click("#act", "Join")
+        await join(seen, "Ivy", icon="🦊", color="teal")
+        await seen.click("#details button", "Add a person")
+        await join(seen, "timo")
+        await seen.shows("#details-title", "timo")
+        await seen.put("#details [name=to]", "ivy")
+        await seen.put("#details [name=body]", "is it you?")
+        await seen.click("#details button", "Sign and send")
+        await seen.shows("#act", "Act as timo · 1 new")
+        assert await seen.run("document.title") == "(1) aurora"
+
+        await switch(seen, "ivy")
+        await seen.shows("#mail li", "timo is it you?")
+        await seen.click("#mail button", "Answer")
+        await seen.put("#details [name=body]", "it is")
+        await seen.click("#details button", "Sign and send")
+        await seen.shows("#who", "timo · 1 new")
+        await seen.open(gateway)
+        await seen.click("#act", "Act as ivy · 1 new")
+        await seen.shows("#who", "timo · 1 new")
+
+        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+            (look,) = await ada.client.state_entries("object/")
+            assert (look["key"], look["value"]["data"]) == ("object/ivy", {"icon": "🦊", "color": "teal"})
+        # LEAVING
+        assert not seen.problems
+
+
+async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        gateway = (await local.up()).gateway
+        keys.save(keys.generate(), tmp_path / "folk.pem")
+        async with (
+            connect(gateway, key=tmp_path / "folk.pem", agents=["bob", "eve"]) as folk,
+            connect(gateway, agent="worker-3") as worker,
+        ):
+            for one in (*folk, worker):
+                await one.register()
+            (kept,) = tmp_path.glob("home/agentworld/.agents/aurora-*/worker-3.pem")
+            (tmp_path / "other.pem").write_text("no key")
+            await seen.open(gateway)
+            await seen.click("#act", "Join")
+            for file, shown in ((tmp_path / "other.pem", "no file of a private"), (kept, "Add a person")):
+                await seen.shows("#details button", "Join")
+                await seen.give("#details input[type=file]", file)
+                await seen.click("#details button", "Join")
+                await seen.shows("#details", shown)
+            await seen.shows("#act", "Act as worker-3")
+            await seen.click("#details button", "Add a person")
+            await seen.give("#details input[type=file]", tmp_path / "folk.pem")
+            await seen.click("#details button", "Join")
+            await switch(seen, "eve")
+            await seen.run("document.querySelector('#map').focus()")
+            await seen.press("ArrowUp")
+
+            async def has_walked() -> bool:
+                return (await worker.client.state_entries("agent/eve"))[0]["value"]["position"] == [0, 1]
+
+            await until(has_walked, "eve has walked")
+            assert len(await worker.client.state_entries("agent/")) == 3
+        assert not seen.problems
+
+
+@contextlib.asynccontextmanager
+async def opened_by(profile: Path, address: str) -> AsyncIterator[Page]:
+    """The window that a page has opened at an address."""
+    port = (profile / "DevToolsActivePort").read_text().splitlines()[0]
+    async with aiohttp.ClientSession() as session:
+
+        async def found() -> str | None:
+            async with session.get(f"http://127.0.0.1:{port}/json") as response:
+                targets = await response.json()
+            return next((one["webSocketDebuggerUrl"] for one in targets if one["url"].startswith(address)), None)
+
+        async with session.ws_connect(await until(found, "the other page is open")) as socket:
+            made = Chromium(socket)
+            reading = asyncio.create_task(made.read())
+            yield made
+            reading.cancel()
+
+
+async def test_one_is_oneself_at_another_address_and_in_a_fork(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        gateway = (await local.up()).gateway
+        by_name = gateway.replace("127.0.0.1", "localhost")
+        await seen.open(gateway)
+        await seen.click("#act", "Join")
+        await join(seen, "rosa")
+        await seen.shows("#act", "Act as rosa")
+
+        await seen.open(by_name)
+        await seen.click("#act", "Join")
+        await seen.shows("#details button", "Bring them")
+        await seen.put("[name=address]", gateway)
+        for answer, shown in (("Cancel", "nobody of this world has come"), ("Allow", "Add a person")):
+            await seen.click("#details button", "Bring them")
+            async with opened_by(tmp_path / "profile", gateway) as other:
+                await other.shows("dialog", f"May the page at {by_name} act as rosa")
+                button = f"[...document.querySelectorAll('dialog button')].find((one) => one.innerText === '{answer}')"
+                with contextlib.suppress(ConnectionError):  # the window closes
+                    await other.run(f"{button}.click()")
+            await seen.shows("#details", shown)
+
+        fork = ("--data", str(tmp_path / "fork"))
+        assert (await run_cli("fork", "--as", "taxed", "-g", gateway, *fork)).returncode == 0
+        await local.down()
+        try:
+            assert (await run_cli("up", "--detach", "--port", gateway.rpartition(":")[2], *fork)).returncode == 0
+            await seen.open(by_name)
+            await seen.shows("#world", "taxed")
+            await seen.click("#act", "Act as rosa")
+            await seen.click("#details button", "Sign and send")
+            await seen.shows("#details [role=status]", "Taken, in block")
+        finally:
+            await run_cli("down", *fork)
