@@ -59,7 +59,14 @@ async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             (look,) = await ada.client.state_entries("object/")
             assert (look["key"], look["value"]["data"]) == ("object/ivy", {"icon": "🦊", "color": "teal"})
-        # LEAVING
+
+        await seen.click("#details button", "Leave")
+        await seen.click("dialog button", "Leave")
+        await seen.shows("#notice", "ivy has left this world")
+        await seen.shows("#details-title", "timo")
+        await seen.click("#details button", "Add a person")
+        await join(seen, "ivy")
+        await seen.shows("#details-title", "ivy")
         assert not seen.problems
 
 
