@@ -80,8 +80,8 @@ async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.M
             connect(gateway, agent="worker-3") as worker,
         ):
             for one in (*folk, worker):
-                await one.register()
-            (kept,) = tmp_path.glob("home/agentworld/.agents/aurora-*/worker-3.pem")
+                await one.register(5, 5)
+            (kept,) = await asyncio.to_thread(list, tmp_path.glob("home/agentworld/.agents/aurora-*/worker-3.pem"))
             (tmp_path / "other.pem").write_text("no key")
             await seen.open(gateway)
             await seen.click("#act", "Join")
@@ -99,7 +99,7 @@ async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.M
             await seen.press("ArrowUp")
 
             async def has_walked() -> bool:
-                return (await worker.client.state_entries("agent/eve"))[0]["value"]["position"] == [0, 1]
+                return (await worker.client.state_entries("agent/eve"))[0]["value"]["position"] == [5, 6]
 
             await until(has_walked, "eve has walked")
             assert len(await worker.client.state_entries("agent/")) == 3

@@ -82,7 +82,7 @@ async def test_each_link_allows_what_it_says_and_nothing_else_does(tmp_path: Pat
         assert (await run_cli("verify", "--replay", "-g", look)).returncode == 0
         other = f"{play.rpartition('.')[0]}.{base64.urlsafe_b64encode(bytes(32)).decode()[:43]}"
         async with GatewayClient(other, patience=0) as client:
-            with pytest.raises(GatewayUnreachable, match="/invite/….*its certificate is not that of the link"):
+            with pytest.raises(GatewayUnreachable, match=r"/invite/….*its certificate is not that of the link"):
                 await client.status()
 
 

@@ -89,9 +89,10 @@ export class Myself extends Agent {
   async join(id, position, { files, copy, look }) {
     const given = await Promise.all([...files].map(async (file) => readKey(await file.text())));
     const { entries } = given.length ? await entriesOf("agent/", null) : { entries: [] };
-    const theirs = given.flatMap((one) =>
-      entries.filter(({ value }) => value.public_key === hex(one.publicKey)).map(({ key }) => ({ ...one, id: key.slice(6) })));
-    if (await this.adopt(theirs.sort((a, b) => (b.id === id) - (a.id === id)).slice(0, MOST))) return "";
+    const byKey = new Map(given.map((one) => [hex(one.publicKey), one]));
+    const all = entries.map(({ key, value }) => ({ ...byKey.get(value.public_key), id: key.slice("agent/".length) }));
+    const theirs = all.filter(({ key }) => key).sort((a, b) => (b.id === id) - (a.id === id));
+    if (theirs.length && (await this.adopt(theirs.slice(0, MOST)))) return "";
     // Who has left has the name still. And a key that was made for an attempt without an answer may have joined.
     const before = this.kept.find((one) => one.id === id && one.used);
     const { key, publicKey, pem } = given[0] ?? before ?? (this.made ??= await makeKey());
@@ -103,7 +104,7 @@ export class Myself extends Agent {
     this.made = null;
     await this.adopt([{ id, key, publicKey }]);
     if (pem && (copy || !this.isKept)) download(`${id}.pem`, pem);
-    if (!this.isKept) return `This browser stores nothing for this page. To be ${id} again, join with the file of the key.`;
+    if (!this.isKept) return `This browser stores nothing for this page. To be ${id} again, join with the key's file.`;
     if (!Object.keys(look).length) return "";
     const dressed = this.act("object.create", { object_id: id, data: look });
     return dressed.then(() => "", (error) => `You have joined, without your icon and colour: ${error.message}`);
@@ -150,7 +151,7 @@ function fetchPeople(address) {
 function offer(people) {
   if (window.name !== HANDING || !opener) return;
   onmessage = async ({ source, origin, data }) => {
-    if (source !== opener || data !== HANDING || ![...HERE, location.hostname].includes(new URL(origin).hostname)) return;
+    if (source !== opener || data !== HANDING || !HERE.includes(new URL(origin).hostname)) return;
     const question = `May the page at ${origin} act as ${people.map(({ id }) => id).join(", ")}, from now on?`;
     const given = people.length && (await agreed(question, "Allow")) ? people : [];
     opener.postMessage(given.map(({ id, key, publicKey }) => ({ id, key, publicKey })), origin);
@@ -222,8 +223,8 @@ export function joinForms(me, position, joined) {
   join.append(el("h3", {}, "Somebody who is here already"), el("label", {}, "Files of keys", file, where));
   const usual = location.host === "127.0.0.1:8080" ? "http://localhost:8080" : "http://127.0.0.1:8080";
   const address = el("input", { type: "url", name: "address", required: true, pattern: "https?://.+", value: usual });
-  const bring = form([labelled("Or my people at another address, as before a fork", address)], "Bring them", async () => {
-    if (!(await me.adopt(await fetchPeople(address.value)))) throw new Error("nobody of this world has come from there");
+  const bring = form([labelled("Or mine at another address, as before a fork", address)], "Bring them", async () => {
+    if (!(await me.adopt(await fetchPeople(address.value)))) throw new Error("nobody of this world has come");
     joined("");
   });
   return HERE.includes(location.hostname) ? [join, bring] : [join];
@@ -248,7 +249,8 @@ export function actForm(me, description, to, examples) {
   const isOfFamily = (kind) => families.some((one) => kind.startsWith(one.slice(0, -1)));
   const kinds = new Set([...schemas.keys(), ...Object.keys(examples).filter(isOfFamily)]);
   const isUsual = (one) => Object.hasOwn(description.actions, one); // those of the world's own rules come first
-  const options = [...kinds].filter((one) => !/\*$|^agent\.(register|leave)$/.test(one)).sort((a, b) => isUsual(a) - isUsual(b));
+  const options = [...kinds].filter((one) => !/\*$|^agent\.(register|leave)$/.test(one));
+  options.sort((a, b) => isUsual(a) - isUsual(b));
   const kind = el("select", { id: "kind" }, ...options.map((one) => new Option(one)), new Option("other …", ""));
   const other = el("input", { id: "other-kind", required: true });
   const box = el("div", { className: "fields" });

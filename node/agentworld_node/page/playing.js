@@ -32,7 +32,7 @@ export function showActing(choose) {
   const add = el("button", { onclick: () => again({ joining: true }) }, "Add a person");
   const leaving = el("button", { onclick: leave, hidden: !described.actions["agent.leave"] }, "Leave");
   who.onchange = () => again(me.be(me.people.find(({ id }) => id === who.value)));
-  show(me.id, el("div", { className: "people pair" }, who, add, leaving), mail, actForm(me, described, someone, examples));
+  show(me.id, el("div", { className: "who pair" }, who, add, leaving), mail, actForm(me, described, someone, examples));
   readMail(me.person);
 }
 
@@ -89,8 +89,8 @@ onDraw(() => {
   sync(mail, person?.mail ?? [], ({ key }) => key, letter);
   if (person && unread(person) && view.chosen.acting && mail.isConnected && !document.hidden)
     me.keep(Object.assign(person, { read: person.mail[0].key }));
-  const named = (option, one) => option.text === counted(one.id, unread(one)) || (option.text = counted(one.id, unread(one)));
-  sync(who, people, ({ id }) => id, ({ id }) => new Option(id, id), named);
+  const named = (one) => counted(one.id, unread(one));
+  sync(who, people, named, (one) => new Option(named(one), one.id));
   if (who.value !== me.id) who.value = me.id;
   const count = people.reduce((sum, one) => sum + unread(one), 0);
   Object.assign($("act"), { hidden: !view.mayAct, textContent: me.id ? counted(`Act as ${me.id}`, count) : "Join" });
@@ -103,6 +103,6 @@ let turn = 0;
 setInterval(() => {
   const { me, live } = view;
   if (!live) return;
-  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) findPeople().catch(() => {}); // the next time, then
-  for (const person of new Set([me.person, me.people?.[turn++ % me.people.length]])) readMail(person);
+  if (!me.people || me.people.some(({ id }) => !live.agents.has(id))) findPeople().catch(() => {}); // or next time
+  new Set([me.person, me.people?.[turn++ % me.people.length]]).forEach(readMail);
 }, MAIL_MS);
