@@ -81,7 +81,7 @@ async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.M
         ):
             for one in (*folk, worker):
                 await one.register(5, 5)
-            (kept,) = await asyncio.to_thread(list, tmp_path.glob("home/agentworld/.agents/aurora-*/worker-3.pem"))
+            (kept,) = (tmp_path / "home/agentworld/.agents").glob("aurora-*/worker-3.pem")
             (tmp_path / "other.pem").write_text("no key")
             await seen.open(gateway)
             await seen.click("#act", "Join")

@@ -116,6 +116,11 @@ async def test_links_outlast_a_restart_and_end_when_they_are_renewed(
         assert await share(local, "--off") == {}
         with pytest.raises(aiohttp.ClientConnectorError):
             await answer(new["play"])
+        for file in local.data.glob("share.*"):
+            file.write_text("damaged")
+        again = ("share", "--data", str(local.data), "--at", "127.0.0.1")
+        assert "agentworld share --renew" in (await run_cli(*again)).stderr
+        assert (await run_cli(*again, "--renew")).returncode == 0
         await run_cli("reset", "--yes", "--data", str(local.data))
         assert not list(local.data.glob("share.*"))
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated
 
@@ -11,7 +10,8 @@ import typer
 
 from agentworld_node.cli.app import Answer, Data, app, command
 from agentworld_node.cli.local import named_folder, only_running
-from agentworld_node.cli.output import console, print_pairs
+from agentworld_node.cli.output import console
+from agentworld_node.cli.world_view import print_links
 from agentworld_node.local.control import ControlClient
 from agentworld_node.local.invitations import Wish
 from agentworld_node.local.record import running_supervisor
@@ -47,22 +47,3 @@ async def invite(folder: Path, wish: Wish | None = None) -> Answer:
     """Shares the world that runs in a folder, and returns the links."""
     links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
     return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))
-
-
-def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
-    """Prints the links of a world that is shared, with the QR code of that to play."""
-    if not links:
-        return
-    names = {"play": "to play", "look": "to look", "fingerprint": "SHA-256", "to": "proxy to"}
-    print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
-    if code:
-        import segno
-
-        rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
-        console.print("Scan to play:")
-        for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
-            # The light parts are drawn, so that it is right without colours on a dark ground, too.
-            line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
-            console.print(line, style="bright_white on black", no_wrap=True)
-    if code and "fingerprint" in links:
-        console.print("Browsers warn once: the world has made its certificate itself. It has the SHA-256 above.")

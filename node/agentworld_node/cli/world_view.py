@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import shlex
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +15,7 @@ from rich.markup import escape
 from rich.text import Text
 
 from agentworld_core.planning.node_config import PEERS_FILE
-from agentworld_node.cli.output import console, print_json, rows_text
-from agentworld_node.cli.sharing import print_links
+from agentworld_node.cli.output import console, print_json, print_pairs, rows_text
 from agentworld_node.files import read_peers
 from agentworld_node.local.state import WorldState, differences
 from agentworld_node.logs import local_time
@@ -154,6 +153,25 @@ def print_world(state: WorldState) -> None:
         console.print(f"[red]problem[/] {escape(problem)}")
     for note in state.notes:
         console.print(f"[yellow]note[/] {escape(note)}")
+
+
+def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
+    """Prints the links of a world that is shared, with the QR code of that to play."""
+    if not links:
+        return
+    names = {"play": "to play", "look": "to look", "fingerprint": "SHA-256", "to": "proxy to"}
+    print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
+    if code:
+        import segno
+
+        rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
+        console.print("Scan to play:")
+        for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
+            # The light parts are drawn, so that it is right without colours on a dark ground, too.
+            line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
+            console.print(line, style="bright_white on black", no_wrap=True)
+    if code and "fingerprint" in links:
+        console.print("Browsers warn once: the world has made its certificate itself. It has the SHA-256 above.")
 
 
 def watching(state: WorldState) -> str:

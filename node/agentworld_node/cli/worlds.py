@@ -47,8 +47,8 @@ from agentworld_node.cli.local import (
     words_for,
 )
 from agentworld_node.cli.output import Output, console, errors, print_pairs, print_rows
-from agentworld_node.cli.sharing import Share, invite, print_links, usual_wish
-from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, watching
+from agentworld_node.cli.sharing import Share, invite, usual_wish
+from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, print_links, watching
 from agentworld_node.files import read_settings
 from agentworld_node.input_files import STANDARD_INPUT, read_file
 from agentworld_node.local.control import ControlClient, stop_world, until_running, until_settled

@@ -80,7 +80,9 @@ class Invitations:
             stored = json.loads(self._file.read_text()) if self._file.exists() else kept
             kept = {name: "" + stored[name] for name in kept} | (new if wish.renew else {})
         except (OSError, ValueError, LookupError, TypeError) as error:
-            raise InvalidField("is damaged", field=str(self._file), remedy="delete it, which ends the links") from error
+            if not wish.renew:
+                remedy = "make new links while the world runs: agentworld share --renew"
+                raise InvalidField("is damaged", field=str(self._file), remedy=remedy) from error
         if wish.public and not re.fullmatch(r"https://[\w.-]+(:\d+)?/?", wish.public):
             remedy = "give one like https://town.example.org: browsers sign only there"
             raise InvalidField("is no address with https", field="--public", value=wish.public, remedy=remedy)
@@ -135,14 +137,13 @@ def own_address() -> str:
 
 
 def _secured(file: Path, host: str) -> tuple[ssl.SSLContext, bytes]:
-    """Returns the context of the world's certificate, which is made the first time, and its SHA-256."""
-    if not file.exists():
-        write_whole(file, _new_certificate(host), mode=0o600)
+    """Returns the context of the world's certificate, which is made unless there is one, and its SHA-256."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         context.load_cert_chain(file)
-    except ssl.SSLError as error:
-        raise InvalidField("is damaged", field=str(file), remedy="delete it, and pass on the new links") from error
+    except (FileNotFoundError, ssl.SSLError):
+        write_whole(file, _new_certificate(host), mode=0o600)
+        context.load_cert_chain(file)
     return context, hashlib.sha256(ssl.PEM_cert_to_DER_cert(file.read_text().partition("-----BEGIN P")[0])).digest()
 
 

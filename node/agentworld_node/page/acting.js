@@ -47,7 +47,7 @@ export class Myself extends Agent {
 
   /** Finds who is in this world with a key that is kept: so one is oneself in a fork, too. */
   async find() {
-    view.mayAct &&= (await fetch("./", { method: "HEAD" })).headers.get("Agentworld-May") !== "look";
+    view.mayAct &&= (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May") !== "look";
     this.trims = ((await entryOf("rules"))?.value.number ?? 0) < MAIL_MAKES_ROOM;
     const kept = view.mayAct ? this.kept.toSorted((a, b) => b.used - a.used) : [];
     const found = await Promise.all(kept.map(({ id }) => entryOf(`agent/${id}`)));
