@@ -5,6 +5,7 @@ import { el } from "./dom.js";
 import { payloadInputs } from "./fields.js";
 import { entriesOf } from "./gateway.js";
 import { view } from "./view.js";
+import { words } from "./world.js";
 
 const EXAMPLES = {
   "object.create": { object_id: "lamp", data: { lit: false, position: [0, 0] } },
