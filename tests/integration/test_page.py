@@ -209,7 +209,7 @@ async def test_a_browser_that_lacks_something_is_told_what_has_it(tmp_path: Path
 
 
 async def test_who_is_steered_by_hand_is_somebody_of_before_and_does_not_go_deaf(tmp_path: Path) -> None:
-    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"rules": 2})) as local:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1, genesis={"rules": 1})) as local:
         state = await local.up()
         rosa, bob = keys.generate(), keys.generate()
         keys.save(rosa, tmp_path / "rosa.pem")
