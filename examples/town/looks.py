@@ -1,6 +1,6 @@
 """How the town looks on its page: fields, houses, talk and a dog. Its laws are in town.py, and need none of this."""
 
-from agentworld import agent, chance, emit, every_beat, on, rows
+from agentworld import agent, chance, emit, every_beat, on, on_event, rows
 
 LANDS = [("🌾", "goldenrod"), ("🌲", "seagreen"), ("🐑", "lightsteelblue")]  # as GOODS in town.py
 HOUSES = ["⛺", "🏠", "🏡", "🏰"]  # from one house on, five, ten and fifteen
@@ -31,6 +31,12 @@ def settle(state, action):
 def talk(state, action):
     """Shows what somebody tells, beside them."""
     emit("looks.said", says=action.payload.get("news") or people.get(action.actor, {}).get("news", ""))
+
+
+@on_event("agent.left")
+def decay(state, event):
+    """Takes away the house of who leaves."""
+    shown.pop(f"house/{event.payload['agent_id']}", None)
 
 
 @every_beat()

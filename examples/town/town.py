@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from agentworld import agent, emit, every_beat, near, on, refuse, rows, start
+from agentworld import agent, emit, every_beat, near, on, on_event, refuse, rows, start
 
 TAX: Annotated[int, range(101)] = 10  # in percent of the gold beyond a hundred
 GOODS = ["bread", "wood", "wool"]  # what the land gives, in strips that are each 10 wide
@@ -65,7 +65,10 @@ def buy(town, action, goods: str, most: Price):
     if buyer["gold"] < price:
         refuse(f"it costs {price} gold")
     buyer["gold"] -= price
-    person(seller)["gold"] += price
+    if seller in people:
+        people[seller]["gold"] += price
+    else:
+        town["chest"] += price  # who has left gets nothing
     add(buyer, goods, 1)
     if count > 1:
         offers[place] = count - 1
@@ -92,6 +95,12 @@ def tell(town, action, news: str = ""):
     one["news"] = (news or one["news"] or refuse("you have heard nothing"))[:100]
     for name in neighbours(action.actor):
         people[name]["news"] = one["news"]
+
+
+@on_event("agent.left")
+def inherit(town, event):
+    """Gives the gold of who leaves to the town."""
+    town["chest"] += people.pop(event.payload["agent_id"], {"gold": 0})["gold"]
 
 
 @every_beat()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import importlib
 import re
 import shutil
@@ -30,7 +32,7 @@ def town(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(folder)
     monkeypatch.setattr(agentworld, "script", agentworld.Script())
     yield folder
-    for name in ("town", "people", "taxes", "study"):
+    for name in ("town", "people", "taxes", "study", "folk"):
         sys.modules.pop(name, None)
 
 
@@ -40,6 +42,36 @@ async def test_people_live_there_and_no_gold_is_lost(town):
     assert f"now: {found}\n" in PAGE
     gold = sum(one["gold"] for one in world.rows("town", "people").values())
     assert gold + world.module_state("town")["chest"] == 100 * 100
+
+
+async def test_folk_arrive_with_faces_live_by_beats_and_answer(town):
+    world, folk = World([town / "town.py", town / "looks.py"]), importlib.import_module("folk")
+    folk.DICE.seed(1)
+    living = asyncio.create_task(folk.main(world.connect))
+    for _ in range(300):
+        for _ in range(30):
+            await asyncio.sleep(0)
+        world.step(ms=1_000)
+        if any(world.events("looks.said")) and any(key.startswith("house/") for key in world.rows("looks", "map")):
+            break
+    assert {key.split("/")[0] for key in world.rows("looks", "map")} == {"dog", "field", "house", "market"}
+    async with world.connect(agent="rosa") as rosa, contextlib.aclosing(rosa.inbox()) as inbox:
+        await rosa.register()
+        await rosa.act("message.send", to="alma", body="Any news?")
+        assert (await anext(inbox)).sender == "alma"
+        assert (await rosa.client.value("object/alma"))["data"] == {"icon": "🐻", "color": "tomato"}
+    living.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await living
+
+
+def test_the_gold_of_who_leaves_stays_in_the_town(town):
+    world = World([town / "town.py", town / "looks.py"])
+    bob, eve = world.agents(["bob", "eve"])
+    bob.act("town.sell", goods=bob.act("town.work").results["town"], price=20)
+    bob.act("agent.leave")
+    eve.act("town.buy", goods="bread", most=20)
+    assert ([*world.rows("town", "people")], world.module_state("town")["chest"]) == (["eve"], 120)
 
 
 def test_who_buys_gets_the_cheapest(town):
