@@ -4,7 +4,7 @@ import { encode, hex } from "./wire.js";
 import { isMany, isWhole, stateOf, words } from "./world.js";
 
 /** Returns the parts of a list or dictionary by their names: rows that begin with a name of their own by that. */
-function partsOf(value) {
+export function partsOf(value) {
   if (!Array.isArray(value)) return new Map(Object.entries(value));
   const rows = value.filter((row) => Array.isArray(row) && row.length > 1);
   const named = new Map(rows.map(([first, ...row]) => [words(first), row.length > 1 ? row : row[0]]));
@@ -15,6 +15,7 @@ const plain = (value) => (value === undefined ? "" : hex(encode(value)));
 
 /** Returns where two values differ, as lists of [path, before, after]; what is missing is undefined. */
 export function differences(before, after, path = []) {
+  if (before === after) return [];
   if (isWhole(before) || isWhole(after) || Array.isArray(before) !== Array.isArray(after))
     return plain(before) === plain(after) ? [] : [[path, before, after]];
   const [old, now] = [partsOf(before), partsOf(after)];
@@ -45,6 +46,18 @@ export function compared(old, now) {
   compare("object", "objects", objectOf);
   compare("agent", "agents", agentOf);
   return rows;
+}
+
+/** Returns the rows that two scenes keep, as entries with what they were before, and the tables that either lacks. */
+export function rowsOfBoth(old, now) {
+  const names = [...new Set([...old.kept.keys(), ...now.kept.keys()])];
+  const unread = names.filter((name) => old.kept.get(name) === null || now.kept.get(name) === null);
+  const entries = names.filter((name) => !unread.includes(name)).flatMap((name) => {
+    const [before, after] = [old, now].map(({ kept }) => kept.get(name) ?? new Map());
+    const keys = [...new Set([...before.keys(), ...after.keys()])];
+    return keys.map((key) => ({ key: `row/${name}/${key}`, before: before.get(key), value: after.get(key) }));
+  });
+  return { entries, unread };
 }
 
 /** Returns where rows of modules differ, of entries with what they were before, as `compared` does, with their keys. */

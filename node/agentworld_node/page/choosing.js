@@ -2,6 +2,7 @@
 
 import { show, showAgent, showBlock, showEntry, showModule, showObject, showRow } from "./details.js";
 import { $, el } from "./dom.js";
+import { showLine } from "./lines.js";
 import { showActing } from "./playing.js";
 import { draw, onDraw, view } from "./view.js";
 
@@ -9,8 +10,14 @@ let asking = new AbortController();
 let detailed = {};
 
 onDraw(async (now) => {
+  // A town shows its block only to who asks.
+  const [isChosen, { classList }] = [Object.keys(view.chosen).length > 0, document.body];
+  classList.toggle("chosen", isChosen);
+  classList.toggle("town", view.live.isTown());
+  if (!isChosen && classList.contains("town")) return asking.abort();
   const held = $("details").matches(":hover, :focus-within") || performance.now() - detailed.at < 1500;
-  const same = view.chosen.row || view.chosen.acting || now.height === detailed.height || (held && !view.past);
+  const stays = view.chosen.row || view.chosen.acting || view.chosen.line;
+  const same = stays || now.height === detailed.height || (held && !view.past);
   if (detailed.chosen === view.chosen && same) return;
   asking.abort();
   asking = new AbortController();
@@ -22,6 +29,7 @@ onDraw(async (now) => {
     else if (view.chosen.module) await showModule(now, view.chosen.module, !view.past, choose, signal);
     else if (view.chosen.entry) await showEntry(now, view.chosen.entry, !view.past, choose, signal);
     else if (view.chosen.object) showObject(now, view.chosen.object, !view.past);
+    else if (view.chosen.line) showLine(view.chosen.line);
     else if (view.chosen.acting) showActing(choose);
     else await showBlock(now, view.validators, signal);
   } catch (error) {
@@ -36,7 +44,7 @@ let opener = null;
 const narrow = matchMedia("(max-width: 820px)"); // there the details lie above the rest
 
 export function choose(what) {
-  const kinds = ["agent", "module", "object", "entry", "row"];
+  const kinds = ["agent", "module", "object", "entry", "row", "block"];
   if (kinds.some((kind) => what[kind] && what[kind] === view.chosen[kind])) return close();
   opener ??= document.activeElement;
   view.chosen = what;
@@ -52,6 +60,8 @@ function close() {
 }
 
 $("close").onclick = close;
+$("when").onclick = () => choose({ block: true });
+document.addEventListener("click", ({ target: { line } }) => line && choose({ line })); // numbers in tables
 document.addEventListener("keydown", (event) => {
   if (event.key === "Escape" && document.body.classList.contains("chosen")) close();
 });

@@ -5,7 +5,7 @@ import { forgetDetails } from "./choosing.js";
 import { description, get } from "./client.js";
 import { trust } from "./details.js";
 import { $, clock } from "./dom.js";
-import { countRows, follow, sceneAt } from "./gateway.js";
+import { countRows, follow, readGovernance, sceneAt } from "./gateway.js";
 import { recall } from "./time.js";
 import { draw, later, notify, view } from "./view.js";
 
@@ -37,6 +37,7 @@ export async function connect() {
       view.me = await Myself.of(status.world_id, genesis);
       $("world").textContent = document.title = status.world_id;
     }
+    await readGovernance();
     const read = await sceneAt(null);
     const said = await description(); // not older than the scene, which tells when it is out of date
     if (mine !== attempt) return;

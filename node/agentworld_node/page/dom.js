@@ -44,7 +44,14 @@ export const facts = (pairs) =>
 export const cell = (value) =>
   isNumber(value)
     ? el("td", { className: "number", textContent: number(value) })
-    : el("td", {}, value instanceof Node ? value : String(value));
+    : el("td", { className: value?.line ? "number" : "" }, value instanceof Node ? value : String(value));
+
+/** Has the browser save a text as a file. */
+export function download(name, text) {
+  const href = URL.createObjectURL(new Blob([text]));
+  el("a", { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
 
 /** Marks the element that is chosen. */
 export const current = (element, is) =>

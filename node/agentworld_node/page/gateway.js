@@ -2,10 +2,12 @@
 
 import { get, inWords } from "./client.js";
 import { fromJson } from "./wire.js";
-import { Scene } from "./world.js";
+import { KEPT_ROWS, Scene } from "./world.js";
 
 export const BLOCKS_BEFORE = 255; // of which events are shown when a moment is opened
 const PREFIXES = ["agent/", "object/", "modstate/", "active/", "resource/", "rows/"];
+const [TABLES, PARTS] = [32, 48]; // so many tables are read, in so many answers of at most 1 MiB
+const EPOCHS = 64; // so far back the keys of governance are known
 
 /** Returns blocks with their events, from one height to another. */
 export async function blocks(from, to, signal) {
@@ -18,10 +20,14 @@ export async function blocks(from, to, signal) {
   return found;
 }
 
-/** Returns the entries of the state that begin so, or of them those that are not what they were after a block. */
-export async function entriesOf(prefix, height, signal, since) {
+/**
+ * Returns the entries of the state that begin so, or of them those that are not what they were after a block. They are
+ * null where that takes more answers than `may` has `left`.
+ */
+export async function entriesOf(prefix, height, signal, since, may = { left: Infinity }) {
   const entries = [];
   for (let after = ""; after !== null; ) {
+    if (may.left-- <= 0) return { height, entries: null };
     const query = new URLSearchParams({ prefix, after, limit: 4096, ...(height !== null && { height }) });
     if (since !== undefined) query.set("since", since);
     const page = await get(`v1/state?${query}`, signal);
@@ -32,16 +38,49 @@ export async function entriesOf(prefix, height, signal, since) {
   return { height, entries };
 }
 
+let governance = [];
+
+/** Reads which keys govern the world, or have done so: their agents are helpers. */
+export async function readGovernance() {
+  const all = [await get("v1/directories/latest")];
+  while (all.at(-1).epoch > 1 && all.length < EPOCHS) all.push(await get(`v1/directories/${all.at(-1).epoch - 1}`));
+  governance = [...new Set(all.flatMap((directory) => directory.governance.map((key) => key.public_key)))];
+}
+
+/** Returns the entries that begin in one of some ways, all of one block. */
+async function entriesAt(wanted, [first, ...others], signal) {
+  const { height, entries } = await entriesOf(first, wanted, signal);
+  const more = await Promise.all(others.map((prefix) => entriesOf(prefix, height, signal)));
+  return { height, entries: entries.concat(...more.map((part) => part.entries)) };
+}
+
+/** Returns what a scene is made of. Of the tables the maps come first, then the others from the smallest on. */
+export async function stateAt(wanted, signal) {
+  let { height, entries } = await entriesAt(wanted, PREFIXES, signal);
+  const tables = entries.filter(({ key }) => key.startsWith("rows/")).map(({ key, value }) => [key.slice(5), value.count]);
+  tables.sort(([a, one], [b, other]) => b.endsWith("/map") - a.endsWith("/map") || one - other);
+  const [unread, may] = [[], { left: PARTS }];
+  let all = 0;
+  for (const [place, [name, count]] of tables.entries()) {
+    const fits = place < TABLES && (all += count) <= KEPT_ROWS;
+    const rows = fits && (await entriesOf(`row/${name}/`, height, signal, undefined, may)).entries;
+    if (rows) entries = entries.concat(rows);
+    else unread.push(name);
+  }
+  return { height, entries, governance, unread };
+}
+
 /** Returns the world after a block, or as it is now, with what happened in this block. */
 export async function sceneAt(wanted, signal) {
-  const [first, ...others] = PREFIXES;
-  const { height, entries } = await entriesOf(first, wanted, signal);
-  const work = others.map((prefix) => entriesOf(prefix, height, signal));
-  const [found, ...more] = await Promise.all([height ? blocks(height, height, signal) : [], ...work]);
-  const scene = new Scene(height, [...entries, ...more.flatMap((part) => part.entries)]);
-  for (const block of found) scene.add(block);
+  const { height, entries, ...more } = await stateAt(wanted, signal);
+  const scene = new Scene(height, entries, more);
+  for (const block of height ? await blocks(height, height, signal) : []) scene.add(block);
   return scene;
 }
+
+/** Returns the world after a block with no more in it than the entries that begin so. */
+export const partAt = async (height, prefixes) =>
+  new Scene(height, (await entriesAt(height, prefixes)).entries, { governance });
 
 /** Counts the rows of a scene anew, those of the newest block if it is live. */
 export async function countRows(scene, isLive) {

@@ -1,18 +1,22 @@
-// The map: agents as dots, objects that have a position as squares.
+// The map: areas, things and people with their looks, and what they say. Thousands are dots of their colours.
 
+import { FONT, paintOf, pictureOf } from "./looks.js";
 import { number } from "./world.js";
 
-const NAMED = 60; // up to so many agents have their names beside them
-const FONT = "system-ui, sans-serif";
+const [SMALLEST, NAMED, LARGEST] = [6, 9, 13]; // the radius from which people have a picture, and a name beside it
+const AREAS = 2000;
+const [BUBBLES, BUBBLE_WIDTH, BUBBLE_LINES] = [7, 150, 3];
 const still = matchMedia("(prefers-reduced-motion: reduce)");
 
-/** A map on a canvas; `clicked` gets a place of the world, and the agent that is there or null. */
+/** A map on a canvas; `clicked` gets a place of the world, and the agent and the thing that are there, if any. */
 export class WorldMap {
   constructor(canvas, clicked) {
     this.canvas = canvas;
     this.pen = canvas.getContext("2d");
     this.shown = { scene: null, marked: [], tracks: [] };
-    this.drawn = new Map(); // where dots are now, on their way to where agents are
+    this.dots = new Map(); // by agent or key: {look, goal, x, y}, on its way to the goal, and where it is on the canvas
+    this.turn = 0;
+    this.speaking = new Set(); // who has a bubble keeps it, so that it can be read
     this.centre = [0, 0];
     this.scale = 0; // pixels for one step; 0 is to be chosen
     this.fitted = true;
@@ -29,12 +33,41 @@ export class WorldMap {
 
   recolour() {
     const style = getComputedStyle(document.documentElement);
-    this.colour = (name) => style.getPropertyValue(`--${name}`).trim();
+    const known = {}; // to ask the style costs more than to write a name
+    this.colour = (name) => (known[name] ??= style.getPropertyValue(`--${name}`).trim());
     this.wake();
   }
 
   /** Shows a scene, with marked agents and the ways that some have gone. */
   show(scene, marked, tracks) {
+    const { dots } = this;
+    const turn = ++this.turn;
+    const crowds = new Map();
+    const box = (this.box = [Infinity, -Infinity, Infinity, -Infinity]);
+    const put = (key, look, goal) => {
+      const [x, y] = goal;
+      if (!dots.has(key)) dots.set(key, { look, goal, turn, x, y, seat: 0, dx: 0, dy: 0, left: 0, top: 0, pixel: 0 });
+      const dot = dots.get(key);
+      // Who stand in one place stand around it.
+      dot.seat = look.size ? 0 : (crowds.get(x * 65_537 + y) ?? 0);
+      if (!look.size) crowds.set(x * 65_537 + y, dot.seat + 1);
+      if (dot.look !== look || !dot.pixel) dot.pixel = paintOf(look).pixel;
+      [dot.look, dot.goal, dot.turn] = [look, goal, turn];
+      const [wide, high] = look.size ? [look.size[0] / 2, look.size[1] / 2] : [0, 0];
+      box[0] = Math.min(box[0], x - wide);
+      box[1] = Math.max(box[1], x + wide);
+      box[2] = Math.min(box[2], y - high);
+      box[3] = Math.max(box[3], y + high);
+      return dot;
+    };
+    const things = scene.places().map((look) => put(look.key, look, look.position));
+    const area = ({ look }) => look.size[0] * look.size[1];
+    this.areas = things.filter(({ look }) => look.size).sort((a, b) => area(b) - area(a)).slice(0, AREAS);
+    this.points = things.filter(({ look }) => !look.size);
+    scene.agents.forEach((place, id) => this.points.push(put(id, scene.lookOf(id), place)));
+    if (dots.size > things.length + scene.agents.size) dots.forEach((dot, key) => dot.turn === turn || dots.delete(key));
+    const chosen = marked[0] !== this.shown.marked[0] && dots.get(marked[0]);
+    if (chosen && !this.fitted && !this.seen?.includes(chosen)) this.centre = [...chosen.goal];
     this.shown = { scene, marked, tracks };
     this.wake();
   }
@@ -81,28 +114,28 @@ export class WorldMap {
 
   #at(event) {
     const box = this.canvas.getBoundingClientRect();
-    const x = (event.clientX - box.left - box.width / 2) / this.scale + this.centre[0];
-    const y = this.centre[1] - (event.clientY - box.top - box.height / 2) / this.scale;
-    let [found, least] = [null, 14 / this.scale];
-    for (const [id, [ax, ay]] of this.shown.scene?.agents ?? []) {
-      const far = Math.hypot(ax - x, ay - y);
-      if (far < least) [found, least] = [id, far];
+    const [left, top] = [event.clientX - box.left, event.clientY - box.top];
+    const x = (left - box.width / 2) / this.scale + this.centre[0];
+    const y = this.centre[1] - (top - box.height / 2) / this.scale;
+    let [found, least] = [null, 14];
+    for (const dot of this.seen ?? []) {
+      const far = Math.hypot(dot.left - left, dot.top - top);
+      if (far < least) [found, least] = [dot.look, far];
     }
-    return [[Math.round(x), Math.round(y)], found];
+    const isAround = ({ goal, look: { size } }) => [x, y].every((at, side) => 2 * Math.abs(at - goal[side]) <= size[side]);
+    const thing = found?.key ? found : this.areas?.findLast(isAround)?.look;
+    return [[Math.round(x), Math.round(y)], found && !found.key ? found.id : null, thing];
   }
 
-  #choose(width, height, places) {
-    let [left, right, low, high] = [Infinity, -Infinity, Infinity, -Infinity];
-    for (const [x, y] of places) {
-      [left, right, low, high] = [Math.min(left, x), Math.max(right, x), Math.min(low, y), Math.max(high, y)];
-    }
+  #choose(width, height) {
+    let [left, right, low, high] = this.box;
     if (left > right) [left, right, low, high] = [-10, 10, -10, 10];
-    const wanted = Math.min((width - 90) / Math.max(10, right - left), (height - 60) / Math.max(10, high - low));
+    const wanted = Math.min((width - 70) / Math.max(10, right - left), (height - 50) / Math.max(10, high - low));
     const centre = [(left + right) / 2, (low + high) / 2];
     const off = Math.hypot(centre[0] - this.centre[0], centre[1] - this.centre[1]) * this.scale;
     // It does not breathe with every step.
     if (this.scale && this.scale <= wanted && this.scale > wanted * 0.75 && off < 40) return;
-    this.scale = wanted * 0.94;
+    this.scale = wanted * 0.97;
     this.centre = centre;
   }
 
@@ -116,15 +149,18 @@ export class WorldMap {
       canvas.width = Math.round(width * ratio);
       canvas.height = Math.round(height * ratio);
     }
-    const things = scene.places();
-    if (this.fitted) this.#choose(width, height, [...scene.agents.values(), ...things.map(([, place]) => place)]);
+    if (this.fitted) this.#choose(width, height);
     const toScreen = ([x, y]) =>
       [width / 2 + (x - this.centre[0]) * this.scale, height / 2 - (y - this.centre[1]) * this.scale];
     pen.setTransform(ratio, 0, 0, ratio, 0, 0);
     pen.clearRect(0, 0, width, height);
     this.#grid(width, height, toScreen);
+    const seen = this.#move(now, width, height);
+    const labels = new Labels(pen, width, height, colour);
+    for (const area of this.areas) this.#area(area, labels);
 
     pen.strokeStyle = colour("mark");
+    pen.lineWidth = 1;
     pen.globalAlpha = 0.45;
     pen.beginPath();
     for (const [first, ...rest] of tracks) {
@@ -134,53 +170,105 @@ export class WorldMap {
     pen.stroke();
     pen.globalAlpha = 1;
 
-    const labels = new Labels(pen, width, colour("panel"));
-    const boxes = things.map(([id, place]) => [id, ...toScreen(place)]);
-    pen.strokeStyle = colour("thing");
-    for (const [, x, y] of boxes) {
-      pen.strokeRect(x - 4.5, y - 4.5, 9, 9);
-      labels.keepFree(x, y);
+    const { radius } = this;
+    const [size, ground] = [2 * Math.round(radius * ratio), colour("panel")];
+    const picture = ({ look, left, top }, wide = size) =>
+      pen.drawImage(pictureOf(look, wide, ground), left - wide / ratio / 2, top - wide / ratio / 2, wide / ratio, wide / ratio);
+    if (radius < SMALLEST) this.#pixels(seen, ratio);
+    else for (const dot of seen) picture(dot);
+    const special = [...new Set(marked)].map((id) => this.dots.get(id)).filter(Boolean);
+    for (const dot of special) {
+      pen.beginPath();
+      pen.arc(dot.left, dot.top, LARGEST + 2, 0, 7);
+      Object.assign(pen, { strokeStyle: colour("mark"), lineWidth: 2 }).stroke();
+      picture(dot, 2 * Math.round(LARGEST * ratio));
     }
-    const dots = this.#move(now, scene).map(([id, place]) => [id, ...toScreen(place)]);
-    if (dots.length > NAMED) this.#pixels(dots, ratio);
-    else {
-      pen.fillStyle = colour("dot");
-      for (const [, x, y] of dots) {
-        disc(pen, x, y, 3.6);
-        labels.keepFree(x, y);
-      }
-    }
-    pen.font = `600 12px ${FONT}`;
-    pen.fillStyle = colour("mark");
-    for (const [id, x, y] of dots) {
-      if (!marked.includes(id)) continue;
-      disc(pen, x, y, 5);
-      labels.write(id, x, y, true);
-    }
-    pen.font = `11px ${FONT}`;
-    pen.fillStyle = colour("text");
-    if (dots.length <= NAMED) for (const [id, x, y] of dots) if (!marked.includes(id)) labels.write(id, x, y);
-    pen.fillStyle = colour("thing");
-    if (boxes.length <= NAMED) for (const [id, x, y] of boxes) labels.write(id, x, y);
+    // What is said lies above all else, but names make room for it.
+    const bubbles = this.#bubbles(labels, special, width, height);
+    const named = radius < NAMED ? [] : seen.filter((dot) => !special.includes(dot));
+    for (const { left, top } of [...special, ...named]) labels.keepFree(left, top, radius - 2);
+    for (const dot of special) labels.write(dot, LARGEST + 3, `600 12px ${FONT}`, "mark", true);
+    for (const dot of named) labels.write(dot, radius, `11px ${FONT}`, dot.look.key ? "thing" : "text");
+    for (const bubble of bubbles) bubble();
   }
 
-  /** Returns the agents with the places where they are drawn, and comes again while one is on its way. */
-  #move(now, { agents }) {
-    const part = still.matches ? 1 : 1 - Math.exp(-Math.min(100, now - this.before) / 110);
+  /** Moves all a part of their way, and returns the people and things that are seen. Comes again until they arrive. */
+  #move(now, width, height) {
+    const part = still.matches ? 1 : 1 - Math.exp(-Math.min(100, now - this.before) / 200);
+    const { scale, centre: [across, up], radius = 0 } = this;
     this.before = now;
-    if (this.drawn.size > 2 * agents.size) this.drawn.clear();
-    const found = [];
     let moving = false;
-    for (const [id, goal] of agents) {
-      const from = this.drawn.get(id) ?? goal;
-      const [dx, dy] = [goal[0] - from[0], goal[1] - from[1]];
-      const near = (Math.abs(dx) + Math.abs(dy)) * this.scale < 0.5;
-      const place = near ? goal : [from[0] + dx * part, from[1] + dy * part];
-      moving ||= !near;
-      this.drawn.set(id, place);
-      found.push([id, place]);
-    }
+    const seen = (this.seen = []);
+    const step = (dot) => {
+      const far = dot.seat && Math.sqrt(dot.seat + 1) * radius * 1.15;
+      const [x, y] = [dot.goal[0] - dot.x, dot.goal[1] - dot.y];
+      const dx = (far && far * Math.cos(dot.seat * 2.4)) - dot.dx;
+      const dy = (far && far * Math.sin(dot.seat * 2.4)) - dot.dy;
+      const isNear = (Math.abs(x) + Math.abs(y)) * scale + Math.abs(dx) + Math.abs(dy) < 0.5;
+      const by = isNear ? 1 : part;
+      moving ||= !isNear;
+      dot.left = width / 2 + ((dot.x += x * by) - across) * scale + (dot.dx += dx * by);
+      dot.top = height / 2 - ((dot.y += y * by) - up) * scale + (dot.dy += dy * by);
+      return dot.left > 0 && dot.left < width && dot.top > 0 && dot.top < height;
+    };
+    this.areas.forEach(step);
+    for (const dot of this.points) if (step(dot)) seen.push(dot);
+    // The more are seen, the smaller each is; but not by each who comes or goes.
+    const room = Math.min(LARGEST, Math.max(1.6, Math.sqrt((width * height) / (seen.length + 1)) / 6));
+    if (Math.abs(room - radius) > room / 8) [this.radius, moving] = [room, true];
     if (moving) this.wake();
+    return seen;
+  }
+
+  #area({ look, left, top }, labels) {
+    const { pen } = this;
+    const [wide, high] = look.size.map((side) => side * this.scale);
+    const { colour, sign, isPicture } = paintOf(look);
+    pen.beginPath();
+    pen.roundRect(left - wide / 2, top - high / 2, wide, high, Math.min(10, wide / 5, high / 5));
+    Object.assign(pen, { fillStyle: colour, globalAlpha: 0.2 }).fill();
+    Object.assign(pen, { strokeStyle: colour, globalAlpha: 0.35, lineWidth: 1 }).stroke();
+    Object.assign(pen, { globalAlpha: 1, font: `600 11px ${FONT}`, fillStyle: this.colour("soft") });
+    if (wide < 30 || high < 18) return;
+    const fitting = (text) => pen.measureText(text).width < wide - 10;
+    const text = (isPicture ? [`${sign} ${look.label}`, sign] : [look.label]).find(fitting);
+    const [x, y] = [left - wide / 2 + 7, top - high / 2 + 4];
+    if (text && labels.take([[x, y]], pen.measureText(text).width, 13)) pen.fillText(text, x, y + 11);
+  }
+
+  /** Finds room for what some say, and returns for each a function that draws it. */
+  #bubbles(labels, special, width, height) {
+    const { pen, colour, shown: { scene } } = this;
+    const most = Math.min(BUBBLES, Math.ceil((width * height) / 60_000));
+    const speakers = new Set([...special.map(({ look }) => look.id), ...this.speaking]);
+    if (this.heard !== this.turn) for (const id of [...scene.speech.keys()].reverse()) speakers.add(id);
+    [this.heard, this.speaking] = [this.turn, new Set()];
+    const found = [];
+    pen.font = `12px ${FONT}`;
+    for (const id of speakers) {
+      const [said, dot] = [scene.speech.get(id), scene.agents.has(id) && this.dots.get(id)];
+      if (found.length === most) break;
+      if (!said || !dot || dot.left < 0 || dot.left > width || dot.top < 0 || dot.top > height) continue;
+      const lines = (said.lines ??= wrapped(pen, said.text));
+      const [wide, high] = [Math.max(...lines.map((line) => pen.measureText(line).width)) + 16, lines.length * 15 + 8];
+      const [{ left, top }, gap] = [dot, (special.includes(dot) ? LARGEST : this.radius) + 6];
+      const x = Math.max(3, Math.min(width - wide - 3, left - wide / 2));
+      const place = labels.take([[x, top - gap - high], [x, top + gap]], wide, high);
+      if (!place) continue;
+      this.speaking.add(id);
+      found.push(() => {
+        const [y, tip] = [place[1], place[1] < top ? -gap : gap];
+        pen.beginPath();
+        pen.roundRect(x, y, wide, high, 8);
+        pen.moveTo(left - 5, top + tip);
+        pen.lineTo(left, top + tip * (1 - 5 / gap));
+        pen.lineTo(left + 5, top + tip);
+        Object.assign(pen, { strokeStyle: paintOf(dot.look).colour, lineWidth: 2 }).stroke();
+        Object.assign(pen, { fillStyle: colour("panel") }).fill();
+        Object.assign(pen, { font: `12px ${FONT}`, fillStyle: colour("text") });
+        lines.forEach((line, at) => pen.fillText(line, x + 8, y + 16 + 15 * at));
+      });
+    }
     return found;
   }
 
@@ -190,19 +278,17 @@ export class WorldMap {
     if (this.layer?.width !== width || this.layer.height !== height) {
       this.layer = new OffscreenCanvas(width, height);
       this.image = new ImageData(width, height);
-      this.ink = new Uint32Array(this.image.data.buffer);
+      this.ink = new Int32Array(this.image.data.buffer);
     }
-    const [red, green, blue] = this.colour("dot").match(/[0-9a-f]{2}/g).map((pair) => parseInt(pair, 16));
-    const colour = new Uint32Array(Uint8Array.of(red, green, blue, 255).buffer)[0];
-    const size = Math.round(3.2 * ratio);
+    const size = Math.round(Math.max(3.2, this.radius) * ratio);
     const { ink } = this;
     ink.fill(0);
-    for (const [, x, y] of dots) {
+    for (const { left: x, top: y, pixel } of dots) {
       const [left, top] = [Math.round(x * ratio - size / 2), Math.round(y * ratio - size / 2)];
       if (left < 0 || top < 0 || left + size > width || top + size > height) continue;
       // For so few pixels a call of fill would take twice as long.
       for (let row = top; row < top + size; row++)
-        for (let at = row * width + left, end = at + size; at < end; at++) ink[at] = colour;
+        for (let at = row * width + left, end = at + size; at < end; at++) ink[at] = pixel;
     }
     this.layer.getContext("2d").putImageData(this.image, 0, 0);
     this.pen.drawImage(this.layer, 0, 0, this.canvas.clientWidth, this.canvas.clientHeight);
@@ -238,39 +324,46 @@ export class WorldMap {
   }
 }
 
-function disc(pen, x, y, radius) {
-  pen.beginPath();
-  pen.arc(x, y, radius, 0, 7);
-  pen.fill();
+/** Returns a text as the few lines of a bubble. */
+function wrapped(pen, text) {
+  const lines = [""];
+  for (const word of text.match(/\S{1,20}\s*/gu)) {
+    if (lines.at(-1) && pen.measureText(lines.at(-1) + word.trim()).width > BUBBLE_WIDTH) lines.push("");
+    lines.push(lines.pop() + word.replace(/\s+/, " "));
+  }
+  const isCut = (place) => place === BUBBLE_LINES - 1 && lines.length > BUBBLE_LINES;
+  return lines.slice(0, BUBBLE_LINES).map((line, place) => line.trim() + (isCut(place) ? " …" : ""));
 }
 
-/** Names beside dots; one that has no room is left out. */
+/** Room for names and bubbles; one that has none is left out. */
 class Labels {
-  constructor(pen, width, ground) {
-    Object.assign(this, { pen, width, ground, taken: [] });
+  constructor(pen, width, height, colour) {
+    Object.assign(this, { pen, width, height, colour, taken: [] });
   }
 
-  keepFree(x, y) {
-    this.taken.push([x - 5, y - 5, 10, 10]);
+  keepFree(x, y, radius) {
+    this.taken.push([x - radius, y - radius, 2 * radius, 2 * radius]);
   }
 
-  write(text, x, y, always = false) {
-    const { pen } = this;
-    const wide = pen.measureText(text).width;
-    const places = [[8, 4], [-wide - 8, 4], [-wide / 2, -9], [-wide / 2, 17]];
-    const free = ([dx, dy]) => {
-      const [left, top] = [x + dx, y + dy - 9];
-      const hits = ([l, t, w, h]) => left < l + w && l < left + wide && top < t + h && t < top + 12;
-      return left > 2 && left + wide < this.width - 2 && !this.taken.some(hits);
-    };
-    const place = places.find(free) ?? (always ? places[0] : null);
-    if (!place) return;
-    this.taken.push([x + place[0], y + place[1] - 9, wide, 12]);
-    pen.strokeStyle = this.ground;
-    pen.lineWidth = 3;
-    pen.lineJoin = "round";
-    pen.strokeText(text, x + place[0], y + place[1]);
-    pen.lineWidth = 1;
-    pen.fillText(text, x + place[0], y + place[1]);
+  /** Returns the first of some corners at which a box has room, which is taken then. */
+  take(corners, wide, high) {
+    const place = corners.find(([left, top]) => {
+      const hits = ([l, t, w, h]) => left < l + w && l < left + wide && top < t + h && t < top + high;
+      const isInside = left > 2 && left + wide < this.width - 2 && top > 0 && top + high < this.height;
+      return isInside && !this.taken.some(hits);
+    });
+    if (place) this.taken.push([...place, wide, high]);
+    return place;
+  }
+
+  write({ look: { label }, left: x, top: y }, gap, font, ink, always = false) {
+    const pen = Object.assign(this.pen, { font, fillStyle: this.colour(ink), strokeStyle: this.colour("panel") });
+    const wide = pen.measureText(label).width;
+    const [below, above] = [y + gap, y - gap - 13];
+    const corners = [[x - wide / 2, below], [x + gap + 2, y - 6], [x - gap - 2 - wide, y - 6], [x - wide / 2, above]];
+    const [left, top] = this.take(corners, wide, 12) ?? (always ? corners[0] : []);
+    if (left === undefined) return;
+    Object.assign(pen, { lineWidth: 3, lineJoin: "round", globalAlpha: 0.7 }).strokeText(label, left, top + 10);
+    Object.assign(pen, { globalAlpha: 1 }).fillText(label, left, top + 10);
   }
 }

@@ -2,29 +2,15 @@
 
 import { changesIn, compared } from "./changes.js";
 import { $, clock, current, el, moment, sync } from "./dom.js";
+import { showOutcome } from "./outcome.js";
 import { sized, tables } from "./tables.js";
 import { concerns, isNumber, number, stateOf, switchOf, told, words } from "./world.js";
 
-const AGENTS = 200;
 const EVENTS = 100;
 const CHANGES = 300;
 const [LINES, MORE_LINES] = [12, 48]; // the second where there is no map
 const NOTHING = {};
 const hovers = matchMedia("(hover: hover)");
-
-/** Shows the agents whose names contain what is searched for. */
-export function showAgents(scene, chosen, choose) {
-  const text = $("find").value.trim().toLowerCase();
-  const found = [...scene.agents].filter(([id]) => id.includes(text));
-  const count = text ? `${number(found.length)} of ${number(scene.agents.size)}` : number(scene.agents.size);
-  $("agents-title").replaceChildren("Agents ", el("span", { textContent: count }));
-  const name = (id) => el("b", { textContent: id });
-  const make = ([id]) => el("li", {}, el("button", { onclick: () => choose(id) }, name(id), el("span")));
-  sync($("agents"), found.slice(0, AGENTS), ([id]) => id, make, (item, [id, [x, y]]) => {
-    item.firstChild.lastChild.textContent = `${number(x)}, ${number(y)}`;
-    current(item.firstChild, id === chosen);
-  });
-}
 
 /** Shows the newest events, a row for each action; rows do not move away below a pointer or the focus. */
 export function showEvents(scene, chosen, choose, isLive) {
@@ -63,11 +49,17 @@ export function showChanges(old, now, between, choose) {
   const asked = [old, old.height, now, now.height, between.entries, text];
   if ($("changes").asked?.every((one, place) => one === asked[place])) return; // rows stay, and with them the focus
   $("changes").asked = asked;
+  const block = ({ height }) => `block ${number(height)}`;
+  const here = $("world").textContent;
+  const names = old.world ? [old.world === here ? "saved" : old.world, here] : [old, now].map(block);
+  showOutcome([old, now], names);
   const told = (row) => `${row.kind} ${row.id} ${row.path.join(" ")}`.toLowerCase();
   const found = [...compared(old, now), ...changesIn(between.entries)].filter((row) => told(row).includes(text));
-  const times = old.time ? ` · ${moment(old.time)} to ${moment(now.time)}` : "";
+  const times = old.time && !old.world ? ` · ${moment(old.time)} to ${moment(now.time)}` : "";
   const count = `${number(found.length)}${between.hasMore ? " and more" : ""}`;
-  const says = `${count} from block ${number(old.height)} to ${number(now.height)}${times}`;
+  const span = old.world ? `${names[0]}, ${block(old)}, to ${here}, ${block(now)}` : `${names[0]} to ${number(now.height)}`;
+  const unread = between.unread?.length ? ` · too large to compare: ${between.unread.join(", ")}` : "";
+  const says = `${count} from ${span}${times}${unread}`;
   $("changes-title").replaceChildren("Changes ", el("span", { textContent: says }));
   const lines = found.slice(0, CHANGES).map(({ kind, id, path, before, after, entry }) => {
     const [from, to] = [before, after].map((value) => (value === undefined ? null : words(value)));
@@ -109,9 +101,9 @@ export function showModules(scene, choose) {
     if (lines.size) drawLine(chart, lines.get(choice.value), choice.value);
     const most = document.body.classList.contains("placeless") ? MORE_LINES : LINES;
     const [from, rows] = [scene.modules.get(id), scene.tables.get(id)];
-    if (state.most === most && state.from === from && state.rows === rows) return;
+    if (state.matches(":active") || (state.most === most && state.from === from && state.rows === rows)) return;
     Object.assign(state, { most, from, rows });
-    const kept = from ? tables(stateOf(from), most, () => choose(id)) : [];
+    const kept = from ? tables(stateOf(from), most, `modstate/${id}`, () => choose(id)) : [];
     kept.push(...Object.entries(rows ?? {}).map(([name, count]) => sized(name, count)));
     state.replaceChildren(...(kept.length ? kept : [el("p", { className: "soft", textContent: "keeps nothing yet" })]));
   });
@@ -120,13 +112,14 @@ export function showModules(scene, choose) {
 const SVG = "http://www.w3.org/2000/svg";
 const [WIDE, HIGH] = [300, 60];
 
-function drawLine(box, points, name) {
+/** Draws [height, number] in a box, with a mark at the block `marked`. */
+export function drawLine(box, points, name, marked) {
   if (!box.firstChild) {
     const picture = document.createElementNS(SVG, "svg");
     picture.setAttribute("viewBox", `0 0 ${WIDE} ${HIGH}`);
     picture.setAttribute("preserveAspectRatio", "none");
     picture.setAttribute("role", "img");
-    picture.append(document.createElementNS(SVG, "path"));
+    picture.append(document.createElementNS(SVG, "path"), document.createElementNS(SVG, "path"));
     box.append(picture, el("dl"));
   }
   const values = points.map(([, value]) => value);
@@ -137,6 +130,7 @@ function drawLine(box, points, name) {
   const y = (value) => (high > low ? HIGH - 3 - (above(value) / above(high)) * (HIGH - 6) : HIGH / 2).toFixed(1);
   const [picture, list] = box.children;
   picture.firstChild.setAttribute("d", `M${points.map(([height, value]) => `${x(height)} ${y(value)}`).join("L")}`);
+  picture.lastChild.setAttribute("d", marked >= from && marked <= to ? `M${x(marked)} 0V${HIGH}` : "");
   picture.setAttribute("aria-label", `${name}, blocks ${from} to ${to}: ${low} to ${high}, last ${values.at(-1)}`);
   const pairs = [["last", values.at(-1)], ["high", high], ["low", low]];
   const both = ([term, value]) => [el("dt", { textContent: term }), el("dd", { textContent: number(value) })];

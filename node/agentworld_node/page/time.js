@@ -20,7 +20,7 @@ function showTime(height, time) {
   slider.min = view.live.height ? 1 : 0;
   slider.max = view.live.height;
   slider.value = height;
-  $("other").hidden = !view.other;
+  $("other").hidden = !view.other || Boolean(view.other.world);
   $("other").max = view.live.height;
   if (view.other && !reading.other) $("other").value = view.other.height;
   slider.setAttribute("aria-valuetext", `Block ${height}${time ? `, ${moment(time)}` : ""}`);
@@ -77,12 +77,13 @@ export function recall(shown) {
   addEarlier(shown, signal).then(later, failed);
 }
 
-async function compare(height) {
-  const shown = scene().height;
-  const found = await read("other", height);
+const compare = async (height) => compareWith(await read("other", height));
+
+/** Compares what is shown with a scene, which has a `world` if it is of another one. */
+export async function compareWith(found) {
   if (found) view.other = found;
   // What is compared stands still.
-  if (found && !view.past) await visit(shown);
+  if (found && !view.past) await visit(scene().height);
   address();
   draw();
 }
@@ -90,7 +91,8 @@ async function compare(height) {
 /** Writes into the address what is shown, so that it can be shared. */
 function address() {
   const { other, past } = view;
-  const at = other && past ? `#${other.height}-${past.height}` : past ? `#${past.height}` : location.pathname;
+  const both = other && !other.world ? `${other.height}-` : "";
+  const at = past ? `#${both}${past.height}` : location.pathname;
   history.replaceState(null, "", at);
 }
 

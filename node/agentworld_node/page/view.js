@@ -8,7 +8,7 @@ export const view = {
   live: null, // the newest scene, which the stream changes
   past: null, // the one that is shown instead
   other: null, // the one that this is compared with
-  chosen: {}, // {agent}, {module}, {object}, {entry}, {row} or {acting: true}
+  chosen: {}, // {agent}, {module}, {object}, {entry}, {row}, {line}, {block: true} or {acting: true}
   me: null,
   mayAct: true,
   described: null, // what can be done now
@@ -22,6 +22,8 @@ export function notify(text) {
   $("notice").textContent = text;
   $("notice").hidden = !text;
 }
+
+$("notice").onclick = () => notify("");
 
 const painters = [];
 let waiting = 0;
