@@ -57,7 +57,7 @@ async function entriesAt(wanted, [first, ...others], signal) {
 /** Returns what a scene is made of. Of the tables the maps come first, then the others from the smallest on. */
 export async function stateAt(wanted, signal) {
   let { height, entries } = await entriesAt(wanted, PREFIXES, signal);
-  const tables = entries.filter(({ key }) => key.startsWith("rows/")).map(({ key, value }) => [key.slice(5), value.count]);
+  const tables = entries.filter(({ key }) => key.startsWith("rows/")).map((one) => [one.key.slice(5), one.value.count]);
   tables.sort(([a, one], [b, other]) => b.endsWith("/map") - a.endsWith("/map") || one - other);
   const [unread, may] = [[], { left: PARTS }];
   let all = 0;

@@ -38,7 +38,8 @@ export function showLine(line) {
   const figures = (line.of ? ["sum", "median", "least", "most"] : []).map((of) =>
     el("button", { textContent: of, onclick: () => Object.assign(line, { of }) && draw() }));
   const [chart, says] = [el("div", { className: "chart" }), el("p", { className: "soft" })];
-  const title = line.key ? [...line.key.split("/").slice(1), ...line.path].join(" ") : `${line.name} of ${line.agent ?? "all"}`;
+  const { key, path, name, agent = "all" } = line;
+  const title = key ? [...key.split("/").slice(1), ...path].join(" ") : `${name} of ${agent}`;
   shown = { line, title, figures, chart, says, values: new Map(), isReading: false, failure: "" };
   show(title, el("div", { className: "pair" }, ...figures), chart, says);
   later();
@@ -61,11 +62,13 @@ onDraw((now) => {
   if (!shown || shown.line !== view.chosen.line) return;
   const { line, title, figures, chart, says, values } = shown;
   if (!shown.isReading) readOn(shown);
-  const known = [...heightsOf(line).map((height) => [height, values.get(height)]), [view.live.height, valueIn(view.live, line)]];
-  const points = known.map(([height, value]) => [height, line.of ? value?.[line.of] : value]).filter(([, one]) => isNumber(one));
+  const heights = heightsOf(line);
+  const known = [...heights.map((at) => [at, values.get(at)]), [view.live.height, valueIn(view.live, line)]];
+  const points = known.map(([at, value]) => [at, line.of ? value?.[line.of] : value]).filter(([, n]) => isNumber(n));
   for (const button of figures) button.ariaPressed = String(button.textContent === line.of);
   chart.hidden = !points.length;
   if (points.length) drawLine(chart, points, title, view.past && now.height);
   const span = points.length ? `Blocks ${number(points[0][0])} to ${number(points.at(-1)[0])}.` : "";
-  says.textContent = `${span}${shown.isReading && values.size < known.length - 2 ? " Reading the past …" : ""}${shown.failure}`;
+  const lacks = heights.filter((height) => !values.has(height)).length > 1;
+  says.textContent = `${span}${lacks ? " Reading the past …" : ""}${shown.failure}`;
 });

@@ -31,14 +31,15 @@ const pixelsOf = keeping((sign) => {
 /** False where no font of this browser has a sign, so that it would be an empty box. */
 const canShow = keeping((icon) => pixelsOf([...icon][0]) !== pixelsOf("\u{10fffd}"));
 
-/** Returns what a look is painted with: its `colour`, also as the `pixel` of an image, a `sign` and the `ink` of that. */
+/** Returns what a look is painted with: its `colour`, also as a `pixel`, a `sign` and the `ink` of that. */
 export function paintOf(look) {
   if (look.paint) return look.paint;
   let sum = 7;
   for (const letter of look.id) sum = (sum * 31 + letter.charCodeAt(0)) % 9973;
   const colour = (look.color && colourOf(look.color)) || (look.position ? "#8c8577" : CALM[sum % CALM.length]);
   const [red, green, blue] = [1, 3, 5].map((at) => parseInt(colour.slice(at, at + 2), 16));
-  const sign = look.icon && canShow(look.icon) ? look.icon : (look.label.match(/[\p{L}\p{N}]/u)?.[0] ?? "?").toUpperCase();
+  const [initial] = `${look.label} ${look.id}`.toUpperCase().match(/[\p{L}\p{N}]/u) ?? "?";
+  const sign = look.icon && canShow(look.icon) ? look.icon : initial;
   const isPicture = /\p{Extended_Pictographic}|\p{RI}/u.test(sign);
   const ink = 0.3 * red + 0.59 * green + 0.11 * blue > 160 ? "#1b1c1e" : "#ffffff";
   return (look.paint = { colour, sign, isPicture, ink, pixel: (255 << 24) | (blue << 16) | (green << 8) | red });

@@ -3,7 +3,7 @@
 import { FONT, paintOf, pictureOf } from "./looks.js";
 import { number } from "./world.js";
 
-const [SMALLEST, NAMED, LARGEST] = [6, 9, 13]; // the radius from which people have a picture, and a name beside it
+const [SMALLEST, NAMED, LARGEST] = [5, 7, 13]; // the radius from which people have a picture, and a name beside it
 const AREAS = 2000;
 const [BUBBLES, BUBBLE_WIDTH, BUBBLE_LINES] = [7, 150, 3];
 const still = matchMedia("(prefers-reduced-motion: reduce)");
@@ -54,10 +54,8 @@ export class WorldMap {
       if (dot.look !== look || !dot.pixel) dot.pixel = paintOf(look).pixel;
       [dot.look, dot.goal, dot.turn] = [look, goal, turn];
       const [wide, high] = look.size ? [look.size[0] / 2, look.size[1] / 2] : [0, 0];
-      box[0] = Math.min(box[0], x - wide);
-      box[1] = Math.max(box[1], x + wide);
-      box[2] = Math.min(box[2], y - high);
-      box[3] = Math.max(box[3], y + high);
+      [box[0], box[1]] = [Math.min(box[0], x - wide), Math.max(box[1], x + wide)];
+      [box[2], box[3]] = [Math.min(box[2], y - high), Math.max(box[3], y + high)];
       return dot;
     };
     const things = scene.places().map((look) => put(look.key, look, look.position));
@@ -65,7 +63,7 @@ export class WorldMap {
     this.areas = things.filter(({ look }) => look.size).sort((a, b) => area(b) - area(a)).slice(0, AREAS);
     this.points = things.filter(({ look }) => !look.size);
     scene.agents.forEach((place, id) => this.points.push(put(id, scene.lookOf(id), place)));
-    if (dots.size > things.length + scene.agents.size) dots.forEach((dot, key) => dot.turn === turn || dots.delete(key));
+    dots.forEach((dot, key) => dot.turn === turn || dots.delete(key));
     const chosen = marked[0] !== this.shown.marked[0] && dots.get(marked[0]);
     if (chosen && !this.fitted && !this.seen?.includes(chosen)) this.centre = [...chosen.goal];
     this.shown = { scene, marked, tracks };
@@ -122,7 +120,7 @@ export class WorldMap {
       const far = Math.hypot(dot.left - left, dot.top - top);
       if (far < least) [found, least] = [dot.look, far];
     }
-    const isAround = ({ goal, look: { size } }) => [x, y].every((at, side) => 2 * Math.abs(at - goal[side]) <= size[side]);
+    const isAround = ({ goal, look }) => [x, y].every((at, side) => 2 * Math.abs(at - goal[side]) <= look.size[side]);
     const thing = found?.key ? found : this.areas?.findLast(isAround)?.look;
     return [[Math.round(x), Math.round(y)], found && !found.key ? found.id : null, thing];
   }
@@ -159,9 +157,7 @@ export class WorldMap {
     const labels = new Labels(pen, width, height, colour);
     for (const area of this.areas) this.#area(area, labels);
 
-    pen.strokeStyle = colour("mark");
-    pen.lineWidth = 1;
-    pen.globalAlpha = 0.45;
+    Object.assign(pen, { strokeStyle: colour("mark"), lineWidth: 1, globalAlpha: 0.45 });
     pen.beginPath();
     for (const [first, ...rest] of tracks) {
       pen.moveTo(...toScreen(first));
@@ -172,8 +168,8 @@ export class WorldMap {
 
     const { radius } = this;
     const [size, ground] = [2 * Math.round(radius * ratio), colour("panel")];
-    const picture = ({ look, left, top }, wide = size) =>
-      pen.drawImage(pictureOf(look, wide, ground), left - wide / ratio / 2, top - wide / ratio / 2, wide / ratio, wide / ratio);
+    const picture = ({ look, left, top }, pixels = size, wide = pixels / ratio) =>
+      pen.drawImage(pictureOf(look, pixels, ground), left - wide / 2, top - wide / 2, wide, wide);
     if (radius < SMALLEST) this.#pixels(seen, ratio);
     else for (const dot of seen) picture(dot);
     const special = [...new Set(marked)].map((id) => this.dots.get(id)).filter(Boolean);
@@ -188,7 +184,8 @@ export class WorldMap {
     const named = radius < NAMED ? [] : seen.filter((dot) => !special.includes(dot));
     for (const { left, top } of [...special, ...named]) labels.keepFree(left, top, radius - 2);
     for (const dot of special) labels.write(dot, LARGEST + 3, `600 12px ${FONT}`, "mark", true);
-    for (const dot of named) labels.write(dot, radius, `11px ${FONT}`, dot.look.key ? "thing" : "text");
+    for (const dot of named.filter(({ look }) => look.label))
+      labels.write(dot, radius, `11px ${FONT}`, dot.look.key ? "thing" : "text");
     for (const bubble of bubbles) bubble();
   }
 
@@ -229,9 +226,9 @@ export class WorldMap {
     Object.assign(pen, { fillStyle: colour, globalAlpha: 0.2 }).fill();
     Object.assign(pen, { strokeStyle: colour, globalAlpha: 0.35, lineWidth: 1 }).stroke();
     Object.assign(pen, { globalAlpha: 1, font: `600 11px ${FONT}`, fillStyle: this.colour("soft") });
-    if (wide < 30 || high < 18) return;
+    if (wide < 20 || high < 18) return;
     const fitting = (text) => pen.measureText(text).width < wide - 10;
-    const text = (isPicture ? [`${sign} ${look.label}`, sign] : [look.label]).find(fitting);
+    const text = (isPicture ? [`${sign} ${look.label}`.trim(), sign] : [look.label]).find(fitting);
     const [x, y] = [left - wide / 2 + 7, top - high / 2 + 4];
     if (text && labels.take([[x, y]], pen.measureText(text).width, 13)) pen.fillText(text, x, y + 11);
   }

@@ -1,14 +1,14 @@
 // What became of the people in two moments, and the file by which a moment of another world comes here.
 //
-// The page asks nobody but its own gateway, and no gateway asks another one for it. So a person carries the moment over.
+// The page asks nobody but its own gateway, and that asks no other one for it. So a person carries the moment over.
 
 import { $, el, download } from "./dom.js";
 import { stateAt } from "./gateway.js";
 import { census } from "./people.js";
 import { compareWith } from "./time.js";
 import { notify, scene } from "./view.js";
-import { fromJson, toJson } from "./wire.js";
-import { isPlace, number, Scene } from "./world.js";
+import { fromJson, toJson, unhex } from "./wire.js";
+import { isPlace, number, Scene, words } from "./world.js";
 
 const FORMAT = "agent-world moment 1";
 const LARGEST = 256 * 2 ** 20;
@@ -20,13 +20,13 @@ export function showOutcome(scenes, names) {
     const columns = census(one).columns.filter(({ figures }) => figures);
     return new Map([{ id: "", name: "people", figures: { sum: one.agents.size } }, ...columns].map((c) => [c.id, c]));
   });
-  const head = (textContent, scope) => el("th", { textContent, scope });
+  const head = (textContent, scope = "row") => el("th", { textContent, scope });
   const parts = [...new Map([...both[1], ...both[0]])].flatMap(([id, { name }]) => {
-    const said = both.map((columns) => FIGURES.map((of) => columns.get(id)?.figures[of] ?? "").map((n) => n === "" ? n : number(n)));
+    const said = both.map((columns) => FIGURES.map((of) => words(columns.get(id)?.figures[of] ?? "")));
     if (id && said[0].join(" ") === said[1].join(" ")) return [];
     const cell = (textContent, at) =>
       el("td", { textContent, className: said[0][at] === said[1][at] ? "number soft" : "number" });
-    const line = (cells, side) => el("tr", {}, head(side ? "" : name, "row"), head(names[side], "row"), ...cells.map(cell));
+    const line = (cells, side) => el("tr", {}, head(side ? "" : name), head(names[side]), ...cells.map(cell));
     return el("tbody", { title: id }, ...said.map(line));
   });
   const heads = el("tr", {}, el("td", { colSpan: 2 }), ...FIGURES.map((of) => head(of, "col")));
@@ -37,9 +37,9 @@ export function showOutcome(scenes, names) {
 async function sceneOf(file) {
   if (file.size > LARGEST) throw new Error("it is too large");
   const { format, world, height, time, ...state } = fromJson(await file.text());
-  if (format !== FORMAT || typeof world !== "string" || !Number.isInteger(height)) throw new Error("it has another format");
+  if (format !== FORMAT || !world?.trim() || !Number.isInteger(height)) throw new Error("it has another format");
   const found = Object.assign(new Scene(height, state.entries, state), { world, time: Number(time) || 0 });
-  const isWhole = [...found.agents.values()].every(isPlace) && [...found.modules.values()].every((one) => one.match);
+  const isWhole = [...found.agents.values()].every(isPlace) && [...found.modules.values()].every(unhex);
   if (!isWhole || ![...found.objects.values()].every(({ owner }) => owner)) throw new Error("it is damaged");
   return found;
 }

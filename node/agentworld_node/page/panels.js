@@ -57,9 +57,9 @@ export function showChanges(old, now, between, choose) {
   const found = [...compared(old, now), ...changesIn(between.entries)].filter((row) => told(row).includes(text));
   const times = old.time && !old.world ? ` · ${moment(old.time)} to ${moment(now.time)}` : "";
   const count = `${number(found.length)}${between.hasMore ? " and more" : ""}`;
-  const span = old.world ? `${names[0]}, ${block(old)}, to ${here}, ${block(now)}` : `${names[0]} to ${number(now.height)}`;
+  const span = old.world ? `, ${block(old)}, to ${here}, ${block(now)}` : ` to ${number(now.height)}`;
   const unread = between.unread?.length ? ` · too large to compare: ${between.unread.join(", ")}` : "";
-  const says = `${count} from ${span}${times}${unread}`;
+  const says = `${count} from ${names[0]}${span}${times}${unread}`;
   $("changes-title").replaceChildren("Changes ", el("span", { textContent: says }));
   const lines = found.slice(0, CHANGES).map(({ kind, id, path, before, after, entry }) => {
     const [from, to] = [before, after].map((value) => (value === undefined ? null : words(value)));

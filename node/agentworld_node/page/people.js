@@ -53,8 +53,8 @@ function figuresOf(values) {
 }
 
 /**
- * Returns the `names` of the people of a scene, and `columns` with one of their `values` for each. A column has an `id`,
- * a short `name`, the `prefix` of the keys of the state that it comes from, and `figures` if it has numbers.
+ * Returns the `names` of the people of a scene, and `columns` with `values` in their order. A column has an `id`, a
+ * short `name`, the `prefix` of the keys of the state that it comes from, and `figures` if it has numbers.
  */
 export function census(scene) {
   const [names, places] = [[...scene.agents.keys()], [...scene.agents.values()]];

@@ -39,7 +39,8 @@ export function showPeople(scene, chosen, choose) {
   const held = () => [...list.children].map(({ key }) => names.indexOf(key)).filter((place) => place >= 0);
   const shown = isHeld && list.firstChild ? held() : sorted().slice(0, SHOWN);
   const count = `${shown.length < names.length ? `${shown.length} of ` : ""}${number(names.length)}`;
-  $("agents-title").replaceChildren(isTown ? "People " : "Agents ", el("span", { textContent: count }));
+  const title = (document.querySelector("nav [data-tab=agents]").textContent = isTown ? "People" : "Agents");
+  $("agents-title").replaceChildren(`${title} `, el("span", { textContent: count }));
 
   fill($("columns"), [{ id: "name", name: "name" }, ...columns].map(({ id, name, figures }) => {
     const click = () => {

@@ -14,7 +14,7 @@ export function tables(state, most, key, all) {
   if (isWhole(state)) return [el("p", {}, plain(state, line()))];
   const title = (name) => (Array.isArray(state) ? `Part ${Number(name) + 1}` : name);
   const parts = Object.entries(state);
-  const single = parts.filter(([, value]) => isWhole(value)).map(([name, value]) => [title(name), plain(value, line(name))]);
+  const single = parts.filter(([, one]) => isWhole(one)).map(([name, one]) => [title(name), plain(one, line(name))]);
   const lists = parts.filter(([, value]) => !isWhole(value)).flatMap(([name, value]) => {
     const rows = Object.entries(value);
     const textContent = `Show all ${number(rows.length)}`;

@@ -226,3 +226,50 @@ const away = event("agent.moved", { agent_id: "bob", to: [9, 9] }, "y");
 still.precede([block(4, [did("y", "bob", "agent.move")], [away])]);
 assert.deepEqual(still.rows.map((row) => row.height), [4, 5]);
 assert.deepEqual(still.agents.get("bob"), [0, 0]);
+
+// Helpers are no people. A look is what an agent chooses, and above that what rules give; what is no look is left out.
+const person = (id, position, public_key = id) => ({ key: `agent/${id}`, value: { position, public_key } });
+const village = new Scene(1, [
+  person("ada", [0, 0]), person("bob", [6, 8]), person("eve", [6, 9]), person("dev", [0, 0], "governs"),
+  { key: "object/ada", value: { owner: "ada", data: { icon: "👩‍🌾 and more", color: "red", label: "Ada" } } },
+  { key: "object/bob", value: { owner: "eve", data: { label: "a fool" } } },
+  { key: "object/lamp", value: { owner: "eve", data: { position: [1, 1], size: [0, 3] } } },
+  { key: "row/town/map/ada", value: { color: "#00ff00", icon: 7 } },
+  { key: "row/town/map/eve", value: { color: "url(elsewhere)", label: "" } },
+  { key: "row/town/map/wood/1", value: { position: [5, 5], size: [2, 3] } },
+  { key: "row/town/map/note", value: "no look" },
+  { key: "row/town/people/ada", value: { gold: 2n ** 60n, goods: { wood: 2 }, knows: { bob: 1 } } },
+  { key: "row/town/people/bob", value: { gold: 1, goods: {} } },
+  { key: "row/town/people/nobody", value: { gold: 5, ghost: 1 } },
+  { key: "modstate/lake", value: { state: hex(encode({ fish: 9, caught: { eve: 4 }, boats: [["bob", 3]] })) } },
+], { governance: ["governs"], unread: ["town/offers"] });
+assert.deepEqual([...village.agents.keys()], ["ada", "bob", "eve"]);
+assert.deepEqual(village.lookOf("ada"), { id: "ada", icon: "👩‍🌾", color: "#00ff00", label: "Ada" });
+assert.equal(village.lookOf("bob").label, "bob");
+assert.deepEqual([village.lookOf("eve").color, village.lookOf("eve").label], [undefined, ""]);
+assert.deepEqual(village.places().map(({ key, size }) => [key, size]), [["row/town/map/wood/1", [2, 3]], ["object/lamp", null]]);
+
+// The columns are all that is kept by the names of people, in rows or in the state, and how many are near.
+const { census, inOrder } = await read("people");
+const { columns } = census(village);
+assert.deepEqual(columns.map(({ id, values }) => [id, ...values]), [
+  ["lake boats", undefined, 3, undefined],
+  ["lake caught", undefined, undefined, 4],
+  ["town people gold", 2n ** 60n, 1, undefined],
+  ["town people goods wood", 2, undefined, undefined],
+  ["near", 1, 2, 1],
+  ["town people knows", { bob: 1 }, undefined, undefined],
+  ["position", [0, 0], [6, 8], [6, 9]],
+]);
+assert.equal(columns[2].figures.sum, 2n ** 60n + 1n);
+assert.deepEqual([true, false].map((way) => inOrder([0, 1, 2], [undefined, 9, 10], way)), [[2, 1, 0], [1, 2, 0]]);
+
+// What is said stays for some seconds of the world. Who leaves is gone, and a table that was not read stays so.
+const spoke = (payload) => event("module.emitted", { module_id: "town", kind: "town.said", payload }, "s");
+village.add(block(2, [did("s", "ada", "town.say")], [spoke({ says: "hello" }), spoke({ says: "oh", agent: "bob" }),
+  spoke({ says: 3, agent: "dev" }), event("message.sent", { from: "eve", to: "ada", body: { wood: 2 } }, "s")]));
+assert.deepEqual([...village.speech].map(([who, { text }]) => [who, text]), [["ada", "hello"], ["bob", "oh"], ["eve", "wood 2"]]);
+village.add(block(9, [], [event("agent.left", { agent_id: "eve" }, ""), event("object.removed", { object_id: "lamp" }, ""),
+  event("module.rows_changed", { module_id: "town", rows: { "map/wood/1": null, "offers/a": 1 } }, "")]));
+assert.deepEqual([village.speech.size, village.agents.has("eve"), village.places()], [0, false, []]);
+assert.deepEqual((await read("changes")).rowsOfBoth(village, still).unread, ["town/offers"]);

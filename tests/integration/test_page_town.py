@@ -1,0 +1,183 @@
+"""A town on the page, in a real browser: looks, speech, the table of its people, lines, and another world."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from agentworld_client import keys
+from agentworld_client.agent import connect
+from agentworld_client.submit import Agent, submit_all
+from agentworld_node.local.home import WorldFolder
+from agentworld_sandbox.scripts import build_script
+from tests.browser import Chromium, Firefox, Page, page
+from tests.integration.worlds import LocalWorld, until, world
+
+TOWN = """from agentworld import emit, on, rows, start
+
+people, shown = rows("people"), rows("map")
+start({"chest": 0})
+
+
+@on("town.earn")
+def earn(town, action, gold: int):
+    one = people.setdefault(action.actor, {"gold": 0, "news": "the gold is in the cellar " * 9})
+    one["gold"] += gold - gold * TAX // 100
+    town["chest"] += 1
+    shown["pond"] = {"position": [20, 20], "size": [10, 10], "color": "blue"}
+
+
+@on("town.crown")
+def crown(town, action):
+    shown[action.actor] = {"color": "#ff0000"}
+    del shown["pond"]
+    emit("town.crowned", says="Long live the queen")
+"""
+WRITTEN = """const written = (window.written = new Set());
+const write = CanvasRenderingContext2D.prototype.fillText;
+CanvasRenderingContext2D.prototype.fillText = function (text, ...where) {
+  if (this.canvas.id === "map") written.add(text);
+  write.call(this, text, ...where);
+};
+const clear = CanvasRenderingContext2D.prototype.clearRect;
+CanvasRenderingContext2D.prototype.clearRect = function (...where) {
+  if (this.canvas.id === "map") written.clear();
+  clear.apply(this, where);
+};
+document.querySelector("#fit").click();
+"""
+HAS_COLOUR = """(() => {
+  const map = document.querySelector("#map");
+  const { data } = map.getContext("2d").getImageData(0, 0, map.width, map.height);
+  return new Uint32Array(data.buffer).includes(COLOUR);
+})()"""
+RED, GREEN = "0xff0000ff", "0xff00ff00"
+
+
+def town(folder: Path, tax: int = 0) -> LocalWorld:
+    modules = [{"moduleId": "town", "version": "1.0.0", "artifact": {"configMapKeyRef": {"name": "town", "key": "w"}}}]
+    folder.mkdir()
+    local = LocalWorld(folder, world(1, genesis={"modules": modules}))
+    code, manifest = build_script("town.py", TOWN.replace("TAX", str(tax)).encode())
+    beside = folder / "manifests" / "town"
+    beside.mkdir()
+    (beside / "w").write_bytes(code)
+    (beside / "manifest.json").write_text(json.dumps(manifest))
+    return local
+
+
+async def settle(gateway: str, count: int) -> None:
+    """Lets people come and earn ten times their number; the last one lives far from the others."""
+    key = keys.generate()
+    async with connect(gateway, key=key, agent="p000") as first:
+        people = [Agent(first.agent.signer, world_id="aurora", actor_id=f"p{number:03}") for number in range(count)]
+        places = [[number % 12, number // 12] for number in range(count - 1)] + [[40, 40]]
+        coming = [one.act("agent.register", {"position": place}) for one, place in zip(people, places, strict=True)]
+        earning = [one.act("town.earn", {"gold": 10 * number}) for number, one in enumerate(people)]
+        for actions in (coming, earning):
+            assert all(receipt["ok"] for receipt in await submit_all(first.client, actions, wait=True))
+
+
+async def map_has(seen: Page, *texts: str, lacks: str = "", colour: str = "") -> None:
+    """Returns when the map has some texts on it and not another one, and a pixel of a colour."""
+    script = f"{json.dumps(texts)}.every((text) => written.has(text)) && !written.has({json.dumps(lacks)})"
+    script += f" && {HAS_COLOUR.replace('COLOUR', colour)}" if colour else ""
+    await until(lambda: seen.run(script), f"the map has {texts} {colour}, and not {lacks!r}")
+
+
+@pytest.mark.parametrize("browser", [Chromium, Firefox])
+async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
+    tmp_path: Path, browser: type[Page]
+) -> None:
+    async with page(tmp_path, browser) as seen, town(tmp_path / "town") as local:
+        state = await local.up()
+        helper = Agent(WorldFolder(local.data).all_signers()[0], world_id="aurora", actor_id="dev-town")
+        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+            await submit_all(ada.client, [helper.act("agent.register", {"position": [0, 0]})], wait=True)
+            await ada.register(3, 4)
+            await ada.act("town.earn", gold=5)
+            await seen.open(f"{state.gateway}/")
+            await seen.shows("#agents-title", "People 1")
+            await seen.run(f"{{ {WRITTEN} }}")
+            await map_has(seen, "ada", "pond", lacks="dev-town")
+            first_view = await seen.run("document.body.innerText")
+            assert [word for word in ("dev-town", "alidator", "Proof", "root") if word in first_view] == []
+
+            await ada.act("object.create", object_id="ada", data={"color": "lime", "label": "Queen Ada"})
+            await map_has(seen, "Queen Ada", lacks="ada", colour=GREEN)
+            await ada.act("town.crown")
+            await map_has(seen, "Queen Ada", "Long live the queen", lacks="pond", colour=RED)
+
+            await seen.put("#height", 4)
+            await map_has(seen, "Queen Ada", "pond", lacks="Long live the queen", colour=GREEN)
+            await seen.click("#when")
+            await seen.shows("#details", "Validators aurora-0 wrote it")
+            await seen.click("#play")
+            await map_has(seen, "Long live the queen", colour=RED)
+        assert not seen.problems
+
+
+async def test_the_table_sorts_all_people_and_its_numbers_are_lines(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
+        state = await local.up()
+        await settle(state.gateway, 150)
+        await seen.open(f"{state.gateway}/")
+        await seen.shows("#agents-title", "People 100 of 150")
+        await seen.shows("#figures", "median 750")
+        assert await seen.run("document.querySelector('#agents li').offsetHeight") < 30, "a long text is cut"
+        await seen.click("#columns button", "gold")
+        await seen.shows("#agents li:first-child", "p149 1,490 0")
+        await seen.click("#columns button", "gold")
+        await seen.shows("#agents li:first-child", "p000 0")
+        for _ in range(2):
+            await seen.click("#columns button", "near")
+        await seen.shows("#agents li:first-child", "p149")
+
+        async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
+            await ada.register(90, 90)
+            for gold in (7, 5000, -1000):
+                await ada.act("town.earn", gold=gold)
+        await seen.click("#agents button", "4,007")
+        await seen.shows("#details-title", "gold of ada")
+        await seen.shows("#details dl", "last 4,007 high 5,007 low 7")
+        await seen.click("#figures button", "115,757")
+        await seen.shows("#details dl", "last 115,757 high 116,757")
+        await seen.click("#details button", "most")
+        await seen.shows("#details dl", "last 4,007 high 5,007")
+        await seen.click("#close")
+        await seen.click("#modules td button", "153")
+        await seen.shows("#details", "last 153 high 153 low 0")
+        assert not seen.problems
+
+
+async def test_a_world_is_compared_with_the_file_that_the_page_of_another_has_saved(tmp_path: Path) -> None:
+    async def saved() -> Path | None:
+        return next(tmp_path.glob("aurora-*.json"), None)
+
+    async with page(tmp_path, Chromium) as seen, town(tmp_path / "taxed", 50) as taxed, town(tmp_path / "free") as free:
+        await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+        for local, count in ((taxed, 3), (free, 4)):
+            state = await local.up()
+            await settle(state.gateway, count)
+            await seen.open(f"{state.gateway}/")
+            await seen.shows("#agents li", "p002")
+            await seen.click("#compare")
+            await seen.shows("#changes li", "p002 new")
+            if local is taxed:
+                await seen.click("#save")
+                file = await until(saved, "the moment is a file")
+        broken = tmp_path / "broken.json"
+        for text in ("<html>", "{}", file.read_text().replace('"position":[', '"position":["far",')):
+            broken.write_text(text)
+            await seen.give("#moment", broken)
+            await seen.shows("#notice", "broken.json is no saved world: it")
+            await seen.click("#notice")
+        await seen.give("#moment", file)
+        await seen.shows("#outcome", "people saved 3 aurora 4")
+        await seen.shows("#outcome", "gold saved 15 5 0 10 aurora 60 20 0 30")
+        await seen.shows("#changes li", "people p002 gold 10 → 20 (+10)")
+        await seen.shows("#changes li", "agent p003 new")
+        assert "-" not in await seen.run("location.hash"), "the address names no block of another world"
+        assert not seen.problems
