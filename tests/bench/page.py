@@ -1,8 +1,8 @@
 """The page with a large world: ``python -m tests.bench.page``.
 
-It makes a world of 10,000 agents and 100,000 blocks on the disk, starts its validator, and looks at random blocks in
-Chromium. Then a tenth of the agents moves each second while the page is open. It takes a quarter of an hour, most of it
-for the blocks.
+It makes a town of 10,000 people, each with a look and a row, and 100,000 blocks on the disk, starts its validator, and
+looks at random blocks in Chromium. Then a tenth of the people moves or speaks each second while the page is open, with
+all of them on the map and then so few that they have faces. It takes a quarter of an hour, most of it for the blocks.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import Any
 
 import aiohttp
 
+from agentworld.modules import read_module
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.messages import ActionEnvelope
@@ -30,6 +31,7 @@ from agentworld_node.ledger.data_folder import STATES
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.files import LOCAL_FILES
 from agentworld_node.storage.state_files import StateFiles
+from agentworld_sandbox import WasmSandbox
 from tests.bench.material import VALIDATOR, agent_signer, next_block, unsynced
 from tests.bench.validators import Validators
 from tests.browser import Chromium, Page, page
@@ -41,7 +43,20 @@ LAND = (400, 250)
 MOVES_IN_A_BLOCK = 2
 MOMENTS = 20
 SECONDS = 20
+ZOOMS = 6
 DICE = random.Random(1)
+
+RULES = """from agentworld import emit, on, rows
+
+people, shown = rows("people"), rows("map")
+
+
+@on("town.speak")
+def speak(town, action, n: int):
+    people[action.actor] = {"gold": n, "houses": n % 7, "goods": {"bread": n % 5, "wood": n % 3}, "news": f"news {n}"}
+    shown.setdefault(action.actor, {"icon": "🦊🧙👷🐑AB"[n % 6], "color": ["teal", "tomato", "#c08a30", "plum"][n % 4]})
+    emit("town.spoke", says=f"I have {n} gold")
+"""
 
 SHOW = """(() => {
   const began = performance.now();
@@ -54,8 +69,8 @@ SHOW = """(() => {
   look();
 })()"""
 COUNT = """(() => {
-  window.frames = [];
-  const count = (now) => frames.push(now) && requestAnimationFrame(count);
+  const mine = (window.frames = []);
+  const count = (now) => mine === frames && mine.push(now) && requestAnimationFrame(count);
   requestAnimationFrame(count);
 })()"""
 
@@ -65,11 +80,17 @@ def walk(agent: Agent) -> ActionEnvelope:
     return agent.act("agent.move", {"to": [DICE.randint(-size, size) for size in LAND]})
 
 
+def speak(agent: Agent) -> ActionEnvelope:
+    """Returns the action that changes a row, and the first time gives a look."""
+    return agent.act("town.speak", {"n": DICE.randrange(10_000)})
+
+
 async def grow(folder: Path, world: Validators, agents: Sequence[Agent], blocks: int) -> None:
     """Makes the blocks of the validator, with the states that it would have kept on the way."""
-    ledger = Ledger.open(folder, world.material.genesis)
+    ledger = Ledger.open(folder, world.material.genesis, sandbox=WasmSandbox())
     states = StateFiles(folder / STATES, LOCAL_FILES)
-    joining = [agent.act("agent.register", {"position": [0, 0]}) for agent in agents]
+    joining = [one.act("agent.register", {"position": [DICE.randint(-size, size) for size in LAND]}) for one in agents]
+    joining += map(speak, agents)
     with unsynced():
         while ledger.height < blocks:
             actions, joining = joining[: PARAMETERS.max_batch_actions], joining[PARAMETERS.max_batch_actions :]
@@ -83,24 +104,24 @@ async def grow(folder: Path, world: Validators, agents: Sequence[Agent], blocks:
     ledger.close()
 
 
-async def look_back(seen: Page, url: str, blocks: int) -> None:
+async def look_back(seen: Page, url: str, blocks: int, moments: int) -> None:
     """Prints how long a random block takes at the gateway, and until the page shows one."""
     answers, shown = [], []
     async with aiohttp.ClientSession() as session:
-        for height in DICE.sample(range(10, blocks), MOMENTS):
+        for height in DICE.sample(range(10, blocks), moments):
             began = time.perf_counter()
             async with session.get(f"{url}/v1/state", params={"prefix": "agent/agent-1", "height": height}) as response:
                 await response.read()
             answers.append(time.perf_counter() - began)
-    for height in DICE.sample(range(10, blocks), MOMENTS):
+    for height in DICE.sample(range(10, blocks), moments):
         await seen.run(SHOW.replace("HEIGHT", str(height)))
         shown.append(await until(lambda: seen.run("took"), f"block {height} is shown") / 1000)
     for what, times in (("the gateway answers after", answers), ("the page shows it after", shown)):
         print(f"a random block: {what} {statistics.median(times):.2f} s, at most {max(times):.2f} s", flush=True)
 
 
-async def look_on(seen: Page, url: str, agents: Sequence[Agent]) -> None:
-    """Prints how smooth the page is while a tenth of the agents moves each second."""
+async def look_on(seen: Page, url: str, agents: Sequence[Agent], what: str) -> None:
+    """Prints how smooth the page is while a tenth of the agents acts each second; of these each tenth speaks."""
     moved = 0
 
     async def move() -> None:
@@ -108,7 +129,8 @@ async def look_on(seen: Page, url: str, agents: Sequence[Agent]) -> None:
         async with GatewayClient(url) as client:
             while True:
                 due = time.monotonic() + 0.25
-                receipts = await submit_all(client, [walk(agent) for agent in DICE.sample(agents, len(agents) // 40)])
+                acting = enumerate(DICE.sample(agents, len(agents) // 40))
+                receipts = await submit_all(client, [walk(one) if place % 10 else speak(one) for place, one in acting])
                 moved += sum("error" not in receipt for receipt in receipts)
                 await asyncio.sleep(max(0.0, due - time.monotonic()))
 
@@ -118,7 +140,7 @@ async def look_on(seen: Page, url: str, agents: Sequence[Agent]) -> None:
 
     moving = asyncio.create_task(move())
     await seen.click("#live")
-    await seen.shows("#state", "Moving")
+    await seen.shows("header", "Moving")
     await seen.call("Performance.enable", timeDomain="threadTicks")
     before, moved, began = await busy(), 0, time.monotonic()
     await seen.run(COUNT)
@@ -128,30 +150,36 @@ async def look_on(seen: Page, url: str, agents: Sequence[Agent]) -> None:
     moving.cancel()
     gaps = sorted(after - at for at, after in itertools.pairwise(times))
     print(
-        f"live: {moved / took:.0f} moves and {len(times) / took:.0f} frames a second, half of them within"
+        f"{what}: {moved / took:.0f} actions and {len(times) / took:.0f} frames a second, half of them within"
         f" {statistics.median(gaps):.0f} ms and 95 % within {gaps[len(gaps) * 95 // 100]:.0f} ms;"
         f" {1000 * used / len(times):.1f} ms of processor time a frame"
     )
 
 
-async def look(folder: Path, url: str, agents: Sequence[Agent], blocks: int) -> None:
+async def look(folder: Path, url: str, agents: Sequence[Agent], blocks: int, moments: int) -> None:
     """Opens the page and measures."""
     async with page(folder, Chromium) as seen:
         await seen.open(f"{url}/")
         await seen.shows("#agents li", agents[0].actor_id)
-        await look_back(seen, url, blocks)
-        await look_on(seen, url, agents)
+        await look_back(seen, url, blocks, moments)
+        await seen.click("#columns button", "gold")
+        await look_on(seen, url, agents, "all on the map")
+        for _ in range(ZOOMS):
+            await seen.click("#in")
+        await look_on(seen, url, agents, "with faces")
 
 
 def main() -> None:
-    """Prints three lines."""
+    """Prints five lines."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--blocks", type=int, default=100_000)
     parser.add_argument("--agents", type=int, default=10_000)
+    parser.add_argument("--moments", type=int, default=MOMENTS)
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        world = Validators(folder / "world", count=1, parameters=PARAMETERS)
+        (folder / "town.py").write_text(RULES, encoding="utf-8")
+        world = Validators(folder / "world", count=1, parameters=PARAMETERS, modules=[read_module(folder / "town.py")])
         agents = [
             Agent(agent_signer(f"walker-{number}"), world_id=WORLD, actor_id=f"walker-{number}")
             for number in range(given.agents)
@@ -160,7 +188,7 @@ def main() -> None:
         asyncio.run(grow(Path(world.material.config(VALIDATOR).data_folder), world, agents, given.blocks))
         print(f"{given.blocks:,} blocks made in {time.monotonic() - began:.0f} s", flush=True)
         with world:
-            asyncio.run(look(folder, world.urls[0], agents, given.blocks))
+            asyncio.run(look(folder, world.urls[0], agents, given.blocks, given.moments))
 
 
 if __name__ == "__main__":

@@ -93,7 +93,8 @@ async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
 ) -> None:
     async with page(tmp_path, browser) as seen, town(tmp_path / "town") as local:
         state = await local.up()
-        helper = Agent(WorldFolder(local.data).all_signers()[0], world_id="aurora", actor_id="dev-town")
+        (governor,) = WorldFolder(local.data).signers("aurora-governance").values()
+        helper = Agent(governor, world_id="aurora", actor_id="dev-town")
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await submit_all(ada.client, [helper.act("agent.register", {"position": [0, 0]})], wait=True)
             await ada.register(3, 4)
@@ -116,6 +117,9 @@ async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
             await seen.shows("#details", "Validators aurora-0 wrote it")
             await seen.click("#play")
             await map_has(seen, "Long live the queen", colour=RED)
+            await ada.act("agent.leave")
+            await map_has(seen, lacks="Queen Ada")
+            await seen.shows("#empty", "Nobody is here")
         assert not seen.problems
 
 
