@@ -41,6 +41,8 @@ from tests.unit.node.material import WORLD
 PARAMETERS = dataclasses.replace(NEW_WORLD, leaseless=True)
 LAND = (400, 250)
 MOVES_IN_A_BLOCK = 2
+JOINING = 250
+"""So many come in one block: it has fuel for the rules of all."""
 MOMENTS = 20
 SECONDS = 20
 ZOOMS = 6
@@ -93,7 +95,7 @@ async def grow(folder: Path, world: Validators, agents: Sequence[Agent], blocks:
     joining += map(speak, agents)
     with unsynced():
         while ledger.height < blocks:
-            actions, joining = joining[: PARAMETERS.max_batch_actions], joining[PARAMETERS.max_batch_actions :]
+            actions, joining = joining[:JOINING], joining[JOINING:]
             bundle, execution = next_block(
                 ledger.chain, actions or [walk(agent) for agent in DICE.sample(agents, MOVES_IN_A_BLOCK)]
             )
@@ -161,6 +163,7 @@ async def look(folder: Path, url: str, agents: Sequence[Agent], blocks: int, mom
     async with page(folder, Chromium) as seen:
         await seen.open(f"{url}/")
         await seen.shows("#agents li", agents[0].actor_id)
+        await seen.shows("#modules", f"map {len(agents):,} rows")
         await look_back(seen, url, blocks, moments)
         await seen.click("#columns button", "gold")
         await look_on(seen, url, agents, "all on the map")

@@ -64,8 +64,10 @@ const sprite = keeping((_, { colour, sign, isPicture, ink }, isThing, size, grou
 
 /** Returns the picture of a look, so many pixels wide, with an edge in the colour of the ground. */
 export function pictureOf(look, size, ground) {
-  const [paint, isThing] = [paintOf(look), Boolean(look.position)];
-  return sprite(`${paint.colour} ${paint.sign} ${isThing} ${size} ${ground}`, paint, isThing, size, ground);
+  const paint = paintOf(look);
+  if (paint.size === size && paint.ground === ground) return paint.picture;
+  const key = `${paint.colour} ${paint.sign} ${Boolean(look.key)} ${size} ${ground}`;
+  return Object.assign(paint, { size, ground, picture: sprite(key, paint, Boolean(look.key), size, ground) }).picture;
 }
 
 /** Makes an element the small picture of a look, for lists. */

@@ -42,20 +42,19 @@ export class WorldMap {
   show(scene, marked, tracks) {
     const { dots } = this;
     const turn = ++this.turn;
-    const crowds = new Map();
-    const box = (this.box = [Infinity, -Infinity, Infinity, -Infinity]);
+    const box = (this.box = Float64Array.of(Infinity, -Infinity, Infinity, -Infinity));
     const put = (key, look, goal) => {
-      const [x, y] = goal;
-      if (!dots.has(key)) dots.set(key, { look, goal, turn, x, y, seat: 0, dx: 0, dy: 0, left: 0, top: 0, pixel: 0 });
-      const dot = dots.get(key);
-      // Who stand in one place stand around it.
-      dot.seat = look.size ? 0 : (crowds.get(x * 65_537 + y) ?? 0);
-      if (!look.size) crowds.set(x * 65_537 + y, dot.seat + 1);
-      if (dot.look !== look || !dot.pixel) dot.pixel = paintOf(look).pixel;
-      [dot.look, dot.goal, dot.turn] = [look, goal, turn];
-      const [wide, high] = look.size ? [look.size[0] / 2, look.size[1] / 2] : [0, 0];
-      [box[0], box[1]] = [Math.min(box[0], x - wide), Math.max(box[1], x + wide)];
-      [box[2], box[3]] = [Math.min(box[2], y - high), Math.max(box[3], y + high)];
+      let dot = dots.get(key);
+      if (!dot) dots.set(key, (dot = { x: goal[0], y: goal[1], dx: 0, dy: 0, left: 0, top: 0, seat: 0, look: null }));
+      if (dot.look !== look) dot.pixel = paintOf(look).pixel;
+      dot.look = look;
+      dot.goal = goal;
+      dot.turn = turn;
+      for (let side = 0; side < 2; side++) {
+        const half = look.size ? look.size[side] / 2 : 0;
+        box[2 * side] = Math.min(box[2 * side], goal[side] - half);
+        box[2 * side + 1] = Math.max(box[2 * side + 1], goal[side] + half);
+      }
       return dot;
     };
     const things = scene.places().map((look) => put(look.key, look, look.position));
@@ -63,7 +62,7 @@ export class WorldMap {
     this.areas = things.filter(({ look }) => look.size).sort((a, b) => area(b) - area(a)).slice(0, AREAS);
     this.points = things.filter(({ look }) => !look.size);
     scene.agents.forEach((place, id) => this.points.push(put(id, scene.lookOf(id), place)));
-    dots.forEach((dot, key) => dot.turn === turn || dots.delete(key));
+    if (dots.size > things.length + scene.agents.size) dots.forEach((dot, key) => dot.turn < turn && dots.delete(key));
     const chosen = marked[0] !== this.shown.marked[0] && dots.get(marked[0]);
     if (chosen && !this.fitted && !this.seen?.includes(chosen)) this.centre = [...chosen.goal];
     this.shown = { scene, marked, tracks };
@@ -168,8 +167,9 @@ export class WorldMap {
 
     const { radius } = this;
     const [size, ground] = [2 * Math.round(radius * ratio), colour("panel")];
+    const corner = (middle, pixels) => Math.round(middle * ratio - pixels / 2) / ratio; // whole pixels are only copied
     const picture = ({ look, left, top }, pixels = size, wide = pixels / ratio) =>
-      pen.drawImage(pictureOf(look, pixels, ground), left - wide / 2, top - wide / 2, wide, wide);
+      pen.drawImage(pictureOf(look, pixels, ground), corner(left, pixels), corner(top, pixels), wide, wide);
     if (radius < SMALLEST) this.#pixels(seen, ratio);
     else for (const dot of seen) picture(dot);
     const special = [...new Set(marked)].map((id) => this.dots.get(id)).filter(Boolean);
@@ -198,7 +198,7 @@ export class WorldMap {
     const seen = (this.seen = []);
     const step = (dot) => {
       const far = dot.seat && Math.sqrt(dot.seat + 1) * radius * 1.15;
-      const [x, y] = [dot.goal[0] - dot.x, dot.goal[1] - dot.y];
+      const x = dot.goal[0] - dot.x, y = dot.goal[1] - dot.y;
       const dx = (far && far * Math.cos(dot.seat * 2.4)) - dot.dx;
       const dy = (far && far * Math.sin(dot.seat * 2.4)) - dot.dy;
       const isNear = (Math.abs(x) + Math.abs(y)) * scale + Math.abs(dx) + Math.abs(dy) < 0.5;
@@ -210,6 +210,13 @@ export class WorldMap {
     };
     this.areas.forEach(step);
     for (const dot of this.points) if (step(dot)) seen.push(dot);
+    // Who stand in one place stand around it.
+    const crowds = new Map();
+    for (const dot of radius < SMALLEST ? [] : seen) {
+      const place = dot.goal[0] * 65_537 + dot.goal[1], seat = crowds.get(place) ?? 0;
+      crowds.set(place, seat + 1);
+      if (dot.seat !== seat) [dot.seat, moving] = [seat, true];
+    }
     // The more are seen, the smaller each is; but not by each who comes or goes.
     const room = Math.min(LARGEST, Math.max(1.6, Math.sqrt((width * height) / (seen.length + 1)) / 6));
     if (Math.abs(room - radius) > room / 8) [this.radius, moving] = [room, true];
@@ -281,7 +288,7 @@ export class WorldMap {
     const { ink } = this;
     ink.fill(0);
     for (const { left: x, top: y, pixel } of dots) {
-      const [left, top] = [Math.round(x * ratio - size / 2), Math.round(y * ratio - size / 2)];
+      const left = Math.round(x * ratio - size / 2), top = Math.round(y * ratio - size / 2);
       if (left < 0 || top < 0 || left + size > width || top + size > height) continue;
       // For so few pixels a call of fill would take twice as long.
       for (let row = top; row < top + size; row++)

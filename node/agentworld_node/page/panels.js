@@ -6,7 +6,7 @@ import { showOutcome } from "./outcome.js";
 import { sized, tables } from "./tables.js";
 import { concerns, isNumber, number, stateOf, switchOf, told, words } from "./world.js";
 
-const EVENTS = 100;
+const [EVENTS, FEW_EVENTS] = [100, 25]; // the second among thousands, whose rows are all new each time
 const CHANGES = 300;
 const [LINES, MORE_LINES] = [12, 48]; // the second where there is no map
 const NOTHING = {};
@@ -22,8 +22,8 @@ export function showEvents(scene, chosen, choose, isLive) {
     told(row);
     return (!chosen.agent || concerns(row, chosen.agent)) && row.text.includes(text);
   };
-  const shown = [];
-  for (let i = scene.rows.length - 1; i >= 0 && shown.length < EVENTS; i--)
+  const [shown, most] = [[], isLive && !text && !chosen.agent && scene.agents.size > 1000 ? FEW_EVENTS : EVENTS];
+  for (let i = scene.rows.length - 1; i >= 0 && shown.length < most; i--)
     if (wanted(scene.rows[i])) shown.push(scene.rows[i]);
   const asked = [isLive, $("moves").checked, $("governance").checked, text, chosen.agent].join();
   const read = hovers.matches ? ":hover, :focus-within" : ":focus-within";

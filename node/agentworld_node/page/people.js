@@ -23,7 +23,7 @@ function sourcesOf({ kept, modules, resources }) {
 /** Returns for each place how many of the others are near it. */
 function neighbours(places) {
   const squares = new Map();
-  const square = (x, y) => Math.floor(x / NEAR) * 65_537 + Math.floor(y / NEAR);
+  const square = (x, y) => (Math.floor(x / NEAR) * 4099 + Math.floor(y / NEAR)) | 0; // whole numbers are found faster
   // Who stand in one place are one spot: else a crowd would take the square of its number.
   const spots = places.map(([x, y]) => {
     const here = squares.get(square(x, y)) ?? squares.set(square(x, y), []).get(square(x, y));
@@ -31,13 +31,16 @@ function neighbours(places) {
     spot.count++;
     return spot;
   });
-  for (const spot of new Set(spots))
-    for (let side = 0; side < 9; side++) {
-      const [x, y] = [spot.x + ((side % 3) - 1) * NEAR, spot.y + (Math.floor(side / 3) - 1) * NEAR];
-      for (const one of squares.get(square(x, y)) ?? [])
-        if ((one.x - spot.x) ** 2 + (one.y - spot.y) ** 2 <= NEAR ** 2) spot.near += one.count;
-    }
+  squares.forEach((here, key) => {
+    for (const side of [-4100, -4099, -4098, -1, 0, 1, 4098, 4099, 4100]) meet(here, squares.get((key + side) | 0));
+  });
   return spots.map(({ near }) => near);
+}
+
+function meet(spots, others = []) {
+  for (const spot of spots)
+    for (const { x, y, count } of others)
+      if ((x - spot.x) * (x - spot.x) + (y - spot.y) * (y - spot.y) <= NEAR * NEAR) spot.near += count;
 }
 
 const ascending = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
@@ -63,7 +66,7 @@ export function census(scene) {
     const isRecord = isMany(value) && !(Array.isArray(value) && (column.depth || isWhole(value)));
     const fields = isRecord && column.depth < 2 && Object.keys(value);
     // What is kept by the names of others, such as friends, is one column.
-    if (!fields || fields.some((field) => scene.agents.has(field))) {
+    if (!fields || (column.depth && fields.some((field) => scene.agents.has(field)))) {
       if (!column.values && found.length < COLUMNS) found.push(Object.assign(column, { values: Array(names.length) }));
       if (column.values) column.values[place] = value;
       return;
@@ -96,10 +99,10 @@ export function inOrder(places, values, isDescending) {
 
 const counted = new WeakMap();
 
-/** Returns the census of a scene. That of thousands is up to two seconds old, or it would cost the map its frames. */
+/** Returns the census of a scene. That of thousands is up to three seconds old, or it would cost the map its frames. */
 export function recentCensus(scene) {
   const last = counted.get(scene);
-  const isGood = last && (last.height === scene.height || performance.now() - last.at < scene.agents.size / 5 - 20);
+  const isGood = last && (last.height === scene.height || performance.now() - last.at < Math.min(3000, scene.agents.size - 200));
   if (!isGood) counted.set(scene, { ...census(scene), at: performance.now() });
   return counted.get(scene);
 }
