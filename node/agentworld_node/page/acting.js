@@ -1,7 +1,7 @@
 // Acting from the browser: keys are made here, and stay in this browser unless a copy is wanted.
 
 import { Agent, get, hex, makeKey, readKey } from "./client.js";
-import { el } from "./dom.js";
+import { download, el } from "./dom.js";
 import { payloadInputs } from "./fields.js";
 import { entriesOf } from "./gateway.js";
 import { view } from "./view.js";
@@ -168,12 +168,6 @@ export function agreed(question, yes) {
   box.showModal();
   for (const button of buttons) button.onclick = () => box.close(button.value);
   return new Promise((done) => (box.onclose = () => done(box.returnValue === "yes"))).finally(() => box.remove());
-}
-
-function download(name, text) {
-  const link = el("a", { href: URL.createObjectURL(new Blob([text])), download: name });
-  link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), 10_000);
 }
 
 function form(fields, label, send) {
