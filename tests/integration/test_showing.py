@@ -76,7 +76,7 @@ async def test_a_run_is_seen_while_it_runs(tmp_path: Path, capfd: pytest.Capture
             await seen.shows("#modules", "300")
             await seen.put("#height", 124)
             await seen.shows("#modules", "123")
-            assert not await seen.run("['pause'].some((id) => document.getElementById(id).checkVisibility())")
+            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
             assert not seen.problems
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", int(shown.url.rpartition(":")[2])))
@@ -147,4 +147,4 @@ async def test_the_address_of_an_observer_shows_the_world(tmp_path: Path, more: 
                 assert line
             await seen.open(line.decode().partition(";")[0].split()[-1])
             await seen.shows("#events", "ada")
-            assert not await seen.run("['pause'].some((id) => document.getElementById(id).checkVisibility())")
+            assert not await seen.run("['act', 'pause'].some((id) => document.getElementById(id).checkVisibility())")
