@@ -28,7 +28,9 @@ _TO_LOOK = re.compile(
     r"|head|revocations|state|status|time|timeline|writer)(/.*)?"
 )
 _PASSED = ("Accept", "Accept-Encoding", "Agentworld-Nonce", "Content-Type", "Last-Event-ID")
-_NOT_INVITED = "This world is open only by a link of its host, and an old link may have ended. Ask for a new one."
+_NOT_INVITED = """<!doctype html>
+<meta name=viewport content="width=device-width"><meta name=color-scheme content="light dark">
+<p>This world is open only by a link of its host, and an old link may have ended. Ask for a new one."""
 
 
 class Door:
@@ -68,7 +70,7 @@ class Door:
         given = secret.encode(errors="replace")
         may = next((name for name, own in self._secrets.items() if hmac.compare_digest(given, own.encode())), None)
         if may is None and path == "/":
-            return web.Response(text=f"{_NOT_INVITED}\n", status=403)
+            return web.Response(text=_NOT_INVITED, content_type="text/html", status=403)
         if may is None:
             raise Unauthorized("this world is open only by a link of its host", remedy="ask for a new one")
         if link and path == "/":

@@ -246,7 +246,8 @@ export function actForm(me, description, to, examples) {
   const isUsual = (one) => Object.hasOwn(description.actions, one); // those of the world's own rules come first
   const options = [...kinds].filter((one) => !/\*$|^agent\.(register|leave)$/.test(one));
   options.sort((a, b) => isUsual(a) - isUsual(b));
-  const kind = el("select", { id: "kind" }, ...options.map((one) => new Option(one)), new Option("other …", ""));
+  const kind = el("select", { id: "kind", ariaLabel: "Action" }, ...options.map((one) => new Option(one)));
+  kind.append(new Option("other …", ""));
   const other = el("input", { id: "other-kind", required: true });
   const box = el("div", { className: "fields" });
   let payload;
@@ -263,8 +264,7 @@ export function actForm(me, description, to, examples) {
     kind.form.querySelector("[role=status]").textContent = "";
   };
   fill();
-  const about = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
-  return form([about, labelled("Action", kind), box], "Sign and send", async () => {
+  return form([kind, box], "Sign and send", async () => {
     const { height, results = {} } = await me.act(kind.value || other.value, payload());
     const answers = Object.entries(results).map(([module, answer]) => ` ${module} answers ${words(answer)}.`);
     return `Taken, in block ${height}.${answers.join("")}`;

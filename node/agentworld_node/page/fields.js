@@ -45,8 +45,9 @@ const isPair = ({ type, items, minItems, maxItems }) =>
 /** Returns the elements for a payload, and what reads it. They begin with the defaults, or else with the example. */
 export function payloadInputs({ properties, required = [] }, example = {}) {
   if (!properties) {
-    const made = el("textarea", { rows: 4, spellcheck: false, value: toJson(example) });
-    return [[el("label", {}, "Payload, as JSON", made)], () => read("The payload", made.value)];
+    const made = el("textarea", { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) });
+    const box = el("details", { open: made.value !== "{}" }, el("summary", {}, made.ariaLabel), made);
+    return [[box], () => read("The payload", made.value)];
   }
   const fields = Object.entries(properties).map(([name, schema]) => {
     const isNeeded = required.includes(name);

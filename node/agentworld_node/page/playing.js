@@ -32,7 +32,9 @@ export function showActing(choose) {
   const add = el("button", { onclick: () => again({ joining: true }) }, "Add a person");
   const leaving = el("button", { onclick: leave, hidden: !described.actions["agent.leave"] }, "Leave");
   who.onchange = () => again(me.be(me.people.find(({ id }) => id === who.value)));
-  show(me.id, el("div", { className: "who pair" }, who, add, leaving), mail, actForm(me, described, someone, examples));
+  const people = el("div", { className: "who pair" }, who, add, leaving);
+  const about = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
+  show(me.id, people, mail, actForm(me, described, someone, examples), about);
   readMail(me.person);
 }
 
