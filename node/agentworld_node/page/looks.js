@@ -1,6 +1,7 @@
 // How people and things are painted: a disc or a square of their colour, with their icon or else their initial.
 
 export const FONT = "system-ui, sans-serif";
+const EMOJI = `"Apple Color Emoji", "Segoe UI Emoji", "Noto Color Emoji", ${FONT}`; // fonts for text have grey ones
 const CALM = ["#5b7fb5", "#4f9488", "#b0794a", "#8b73b3", "#b5667c", "#6d9450", "#4f8fab", "#9a8a45"];
 const KEPT = 2048;
 const probe = document.createElement("canvas").getContext("2d", { willReadFrequently: true });
@@ -57,7 +58,8 @@ const sprite = keeping((_, { colour, sign, isPicture, ink }, isThing, size, grou
     Object.assign(pen, { strokeStyle: colour, lineWidth: edge, globalAlpha: 1 }).stroke();
   }
   const high = size * (isPicture ? (isThing ? 0.78 : 0.56) : 0.5);
-  Object.assign(pen, { font: `600 ${high}px ${FONT}`, textAlign: "center", fillStyle: isPicture ? colour : ink });
+  pen.font = isPicture ? `${high}px ${EMOJI}` : `600 ${high}px ${FONT}`;
+  Object.assign(pen, { textAlign: "center", fillStyle: isPicture ? colour : ink });
   pen.fillText(sign, half, half + high * 0.36);
   return canvas;
 });
@@ -75,6 +77,7 @@ export function badge(element, look) {
   const { colour, sign, isPicture, ink } = paintOf(look);
   if (element.look === look) return element;
   Object.assign(element, { look, className: "badge", ariaHidden: "true" }).dataset.sign = sign;
-  Object.assign(element.style, { background: isPicture ? `${colour}4d` : colour, color: isPicture ? colour : ink });
+  const picture = { background: `${colour}4d`, color: colour, fontFamily: EMOJI, fontWeight: 400 };
+  Object.assign(element.style, isPicture ? picture : { background: colour, color: ink, fontFamily: FONT });
   return element;
 }
