@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 
@@ -158,7 +159,7 @@ async def test_the_table_sorts_all_people_and_its_numbers_are_lines(tmp_path: Pa
 
 async def test_a_world_is_compared_with_the_file_that_the_page_of_another_has_saved(tmp_path: Path) -> None:
     async def saved() -> Path | None:
-        return next(tmp_path.glob("aurora-*.json"), None)
+        return await asyncio.to_thread(next, Path.glob(tmp_path, "aurora-*.json"), None)
 
     async with page(tmp_path, Chromium) as seen, town(tmp_path / "taxed", 50) as taxed, town(tmp_path / "free") as free:
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))

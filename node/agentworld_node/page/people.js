@@ -99,7 +99,7 @@ export function inOrder(places, values, isDescending) {
 
 const counted = new WeakMap();
 
-/** Returns the census of a scene. That of thousands is up to three seconds old, or it would cost the map its frames. */
+/** Returns the census of a scene. That of thousands is up to three seconds old: it costs the map some frames. */
 export function recentCensus(scene) {
   const last = counted.get(scene);
   const isGood = last && (last.height === scene.height || performance.now() - last.at < Math.min(3000, scene.agents.size - 200));
