@@ -61,6 +61,11 @@ def native_notice() -> str:
     return f"agent-world-native {why_unused}, so nodes need more processor time; {command}"
 
 
+def libp2p_notice() -> str:
+    """Returns that libp2p is missing, and the command that installs it; empty where it is there."""
+    return "" if find_spec("libp2p") else f"libp2p is not installed; install it{how_to_install('libp2p', 'libp2p')}"
+
+
 def pip_install() -> str:
     """Returns the command that installs into this environment; a plain `pip` may be that of another one."""
     import shlex

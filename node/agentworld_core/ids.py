@@ -97,7 +97,8 @@ TOPICS = (
 )
 
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-_ED25519_PEER_PREFIX = bytes.fromhex("002408011220")
+PEER_PREFIX = bytes.fromhex("002408011220")
+"""What stands before the Ed25519 public key in the bytes of a peer id."""
 
 
 def topic(world_id: str, suffix: str) -> str:
@@ -136,7 +137,17 @@ def peer_id_of(public_key: bytes) -> str:
     """Returns the libp2p peer id (base58 identity multihash, ``12D3Koo…``) of a 32-byte Ed25519 public key."""
     if len(public_key) != 32:
         raise ValueError("an Ed25519 public key has 32 bytes")
-    return _base58(_ED25519_PEER_PREFIX + public_key)
+    return _base58(PEER_PREFIX + public_key)
+
+
+def check_peer_id(text: str) -> str:
+    """Returns the text; raises InvalidField unless it is the peer id of an Ed25519 public key."""
+    number = 0
+    for letter in text[:64]:
+        number = 58 * number + _BASE58.find(letter)
+    if peer_id_of((number % 2**256).to_bytes(32, "big")) != text:
+        raise InvalidField("is not a peer id", field="peer_id", value=text, remedy="a peer id begins with 12D3Koo")
+    return text
 
 
 def _base58(data: bytes) -> str:

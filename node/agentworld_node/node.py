@@ -45,8 +45,8 @@ from agentworld_node.lease.loop import lease_loop
 from agentworld_node.ledger.data_folder import LOCK, POOL, STATES
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import Network, Peer, hosts_to_listen_on
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.signer import KeyFolder, NodeKeyring
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.storage.files import LOCAL_FILES, FileSystem, HeldFile
@@ -101,13 +101,14 @@ class Node:
         genesis = read_genesis(Path(config.genesis_file))
         if genesis.world_id != config.world_id:
             raise WrongWorld("the genesis is of another world", field="genesis_file", value=genesis.world_id)
-        self.network = network or Libp2pNetwork(
-            Libp2pConfig(
+        self.network = network or TlsNetwork(
+            NetworkConfig(
                 seed=self.identity.seed,
                 listen_host=config.p2p_host,
                 listen_port=config.p2p_port,
                 announce=config.announce,
-            )
+            ),
+            libp2p=lambda: self.settings_file.content.network.speaks_libp2p(genesis.parameters.rules),
         )
         self.verifier = ActionVerifier(genesis.world_id, workers=worker_count(config.verification_workers))
         self.ledger = Ledger.open(

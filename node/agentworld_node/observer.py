@@ -20,6 +20,7 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client import keys
+from agentworld_client.extras import libp2p_notice
 from agentworld_client.files import write_whole
 from agentworld_client.system_errors import system_refused
 from agentworld_core.codec import decode, encode
@@ -35,13 +36,14 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ids import check_hash, check_id
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_port
 from agentworld_node.api.server import REPORTER, http_server
 from agentworld_node.files import read_genesis
 from agentworld_node.ledger.data_folder import other_world
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import Network, Peer, ProtocolUnavailable, RequestFailed, peer_at
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
 from agentworld_node.sync.asking import PeerAsker
 from agentworld_node.sync.content import Content
@@ -131,7 +133,8 @@ class Origin:
             field="--peer",
             value=", ".join(self.peers),
             remedy="see that the node runs, and check address and peer id; the port is the one for other nodes, not"
-            " that of the gateway",
+            " that of the gateway"
+            + (f". Nodes of earlier releases need libp2p: {notice}" if (notice := libp2p_notice()) else ""),
         )
 
 
@@ -238,7 +241,8 @@ async def observe(
         folder = folder or Path(stack.enter_context(TemporaryDirectory(prefix="agentworld-observer-")))
         genesis = _known_genesis(folder, origin)
         config = configure(folder, origin.world_id, peers, http_host=http_host, http_port=http_port, replay=replay)
-        network = network or Libp2pNetwork(Libp2pConfig(seed=keys.load(config.identity_file).seed))
+        identity = NetworkConfig(seed=keys.load(config.identity_file).seed)
+        network = network or TlsNetwork(identity, libp2p=lambda: _may_need_libp2p(genesis))
         stack.push_async_callback(network.stop)
         await network.start()
         network.set_peers(peers)
@@ -261,6 +265,11 @@ async def observe(
         finally:
             node.stop()
             await asyncio.wait([running])
+
+
+def _may_need_libp2p(genesis: Genesis | None) -> bool:
+    """True where libp2p is installed, until the genesis shows that no node of the world can be without TLS streams."""
+    return not libp2p_notice() and (genesis is None or NetworkSpec().speaks_libp2p(genesis.parameters.rules))
 
 
 def _known_genesis(folder: Path, origin: Origin) -> Genesis | None:

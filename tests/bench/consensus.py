@@ -1,6 +1,6 @@
 """Committed actions of four validators against CometBFT and PySyncObj, and how the cost of a commit grows with n.
 
-Ours are processes on loopback with libp2p, HTTP, a signature on every action and every vote, and fsync before every
+Ours are processes on loopback with TLS, HTTP, a signature on every action and every vote, and fsync before every
 vote and commit. Their blocks follow each other without a pause. CometBFT is as it ships, with its kvstore application,
 which in a second comparison checks a signature for each transaction; it pauses for one second after a block, and fills
 blocks meanwhile. PySyncObj has neither signatures nor durability. Each side is loaded by a process of its own.

@@ -14,8 +14,8 @@ from collections.abc import Iterable
 from agentworld_core.codec import decode, encode
 from agentworld_core.content import ANSWER_BYTES, Contents
 from agentworld_core.hashing import content_id
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import Peer, RequestHandler, peer_at
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.asking import PeerAsker
 from agentworld_node.sync.content import Content
 from tests.integration.network.support import eventually
@@ -33,7 +33,7 @@ def make_blobs(large: int, small: int) -> tuple[dict[str, bytes], dict[str, byte
     return first, second
 
 
-class Corrupting(Libp2pNetwork):
+class Corrupting(TlsNetwork):
     """The network of a node that sends other bytes than its blobs have."""
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
@@ -44,7 +44,7 @@ class Corrupting(Libp2pNetwork):
         super().serve(protocol, corrupted)
 
 
-class Stalling(Libp2pNetwork):
+class Stalling(TlsNetwork):
     """The network of a node that takes questions and never answers."""
 
     def serve(self, protocol: str, _handler: RequestHandler) -> None:
@@ -55,12 +55,12 @@ class Stalling(Libp2pNetwork):
         super().serve(protocol, stall)
 
 
-KINDS = {"honest": Libp2pNetwork, "corrupting": Corrupting, "stalling": Stalling}
+KINDS = {"honest": TlsNetwork, "corrupting": Corrupting, "stalling": Stalling}
 
 
 async def _provide(kind: str, large: int, small: int) -> None:
     blobs = {blob_id: blob for some in make_blobs(large, small) for blob_id, blob in some.items()}
-    network = KINDS[kind](Libp2pConfig(seed=os.urandom(32)))
+    network = KINDS[kind](NetworkConfig(seed=os.urandom(32)))
     Content(world_id=WORLD, asker=PeerAsker(network), read=lambda ids: map(blobs.get, ids)).start()
     await network.start()
     print(f"/ip4/127.0.0.1/tcp/{network.port}/p2p/{network.peer_id}", flush=True)
@@ -72,7 +72,7 @@ class Fetcher:
 
     def __init__(self, providers: Iterable[str]):
         self.peers: list[Peer] = list(map(peer_at, providers))
-        self._network = Libp2pNetwork(Libp2pConfig(seed=os.urandom(32)))
+        self._network = TlsNetwork(NetworkConfig(seed=os.urandom(32)))
         self._asker = PeerAsker(self._network)
 
     async def start(self) -> None:

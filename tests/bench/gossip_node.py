@@ -14,13 +14,13 @@ import sys
 import time
 
 from agentworld_node.cli.foreground import collect_rarely
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import peer_at
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 
 
 async def _run(topic: str, size: int) -> None:
     times: dict[int, int] = {}
-    network = Libp2pNetwork(Libp2pConfig(seed=os.urandom(32)))
+    network = TlsNetwork(NetworkConfig(seed=os.urandom(32)))
 
     def take(_author: str, message: bytes) -> None:
         times[int.from_bytes(message[:4], "big")] = time.monotonic_ns()

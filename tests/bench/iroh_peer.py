@@ -1,6 +1,6 @@
 """iroh as a peer: two endpoints on loopback, and streams that carry what is asked for by content id.
 
-iroh encrypts, as libp2p does. It uses no relay and looks nobody up, so nothing leaves the machine. Its binding has no
+iroh encrypts, as our nodes do. It uses no relay and looks nobody up, so nothing leaves the machine. Its binding has no
 store of blobs, so that the provider has them in memory and who fetches them checks their hashes, as with ours.
 
 ``python -m tests.bench.iroh_peer LARGE SMALL`` is the provider of ``make_blobs(LARGE, SMALL)``.

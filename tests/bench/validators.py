@@ -1,4 +1,4 @@
-"""Validators of ours as processes on loopback, with libp2p, HTTP and fsync, and a client that loads them.
+"""Validators of ours as processes on loopback, with TLS, HTTP and fsync, and a client that loads them.
 
 The writer's lease is a file, as on one machine. A request carries ``chunk`` actions and is answered when all of them
 are committed; so many requests are under way at each validator.

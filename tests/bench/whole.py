@@ -1,6 +1,6 @@
 """One node executes signed actions end to end, and a profile says where its time goes.
 
-A whole node with everything but libp2p and HTTP: actions are judged, pooled, gossiped to nobody, proposed, executed,
+A whole node with everything but sockets and HTTP: actions are judged, pooled, gossiped to nobody, proposed, executed,
 voted on, made durable and committed, until every one has its receipt. The peer is what nobody can avoid in pure form:
 one verification of each signature, so the ratio says which part of a node's time that is.
 """

@@ -44,7 +44,7 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
 
 
 async def test_a_client_on_js_libp2p_reads_a_world(client: Path, tmp_path: Path) -> None:
-    quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "1s"})
+    quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "1s", "libp2p": True})
     signing = {"rotation": {"overlap": "1s"}}
     async with LocalWorld(tmp_path, quick, key(**signing)) as local:
         state = await local.up()

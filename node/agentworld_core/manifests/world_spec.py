@@ -44,6 +44,7 @@ from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
 from agentworld_core.world.state import NONCES_GROW, RULES, STATE_RULES
 
+LAST_RULES_OF_LIBP2P = 2
 MAX_WORKERS = 64
 MAX_RATE = 1_000_000
 
@@ -430,6 +431,14 @@ class NetworkSpec:
     #: How often a node announces again what it has.
     republish_interval_ms: Annotated[int, duration("1s", "24h")] = 300_000
     network_policy: bool = True  #: Make NetworkPolicies that let in only what a node needs.
+    #: Speak libp2p beside TLS streams, for nodes of earlier releases and for programs on libp2p. Nodes follow a change
+    #: while they run. Unless it is given, a world speaks it if it was made by an earlier release.
+    libp2p: bool | None = None
+
+    def speaks_libp2p(self, first_rules: int) -> bool:
+        """Returns what ``libp2p`` says or stands for, in a world whose genesis has the rules of this number."""
+        # No release that needs libp2p can run a world that begins with later rules, so no upgrade parts a world.
+        return first_rules <= LAST_RULES_OF_LIBP2P if self.libp2p is None else self.libp2p
 
     def __post_init__(self) -> None:
         if self.port == 8080:

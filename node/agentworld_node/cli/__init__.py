@@ -43,7 +43,7 @@ def _main(name: str) -> None:
         if isinstance(stream, io.TextIOWrapper):
             # What a terminal cannot show is no reason to end.
             stream.reconfigure(errors="backslashreplace")
-    need_extra("node", "typer", "rich", "libp2p", "wasmtime")
+    need_extra("node", "typer", "rich", "wasmtime")
     if name == "agentworld" and sys.argv[1:2] == ["node"]:
         from agentworld_node.cli.foreground import run_plain_words
 

@@ -139,5 +139,3 @@ def configure_logging(level: str) -> None:
     handler = logging.StreamHandler()
     handler.setFormatter(LogFormatter())
     logging.basicConfig(level=level.upper(), handlers=[handler])
-    # The library reports every lost connection as an error with a traceback; the network adapter says what matters.
-    logging.getLogger("libp2p").setLevel(logging.CRITICAL)

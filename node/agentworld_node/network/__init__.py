@@ -1,1 +1,1 @@
-"""Network of a node: a port, and its adapter on libp2p."""
+"""Network of a node: a port, its adapter on TLS streams, and libp2p as a guest of that."""

@@ -1,4 +1,4 @@
-"""Memory of what was found on the DHT, so that a node which looks again and again asks seldom."""
+"""Memory of what lookups have found, so that a node which looks again and again asks seldom."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ class Network(Protocol):
 
     @property
     def discovery(self) -> Discovery:
-        """What this node hears and says on the DHT."""
+        """What this node hears and says about who has what."""
 
     async def start(self) -> None:
         """Listens and begins to dial; raises NotAvailable when the address cannot be used."""
@@ -150,7 +150,7 @@ NumberOf = Callable[[bytes], int]
 
 
 class Discovery(Protocol):
-    """Hints on a distributed hash table. Anybody may give them, and they may be late; nothing depends on them.
+    """Hints on who has what. Anybody may give them, and they may be late; nothing depends on them.
 
     Without peers, nothing is found and nothing is said; that is no error.
     """

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 from collections import Counter, deque
 from collections.abc import Callable
 
@@ -196,68 +195,57 @@ class _Subscription:
 
 
 class Inbox:
-    """Takes messages from any thread and calls the subscribers on the event loop it is attached to."""
+    """Takes messages, and calls the subscribers on the event loop it is attached to."""
 
     def __init__(self, *, limits: Limits, counters: Counters):
         self._limits = limits
         self._counters = counters
-        self._lock = threading.Lock()
         self._subscriptions: dict[str, list[_Subscription]] = {}
         self._call_soon: CallSoon | None = None
         self._scheduled = False
 
     def attach(self, call_soon: CallSoon) -> None:
-        """Begins to deliver by means of ``call_soon``, which may be called from any thread that offers."""
-        with self._lock:
-            self._call_soon = call_soon
-            self._scheduled = False
+        """Begins to deliver by means of ``call_soon``."""
+        self._call_soon = call_soon
+        self._scheduled = False
 
     def detach(self) -> None:
         """Stops delivering and forgets what is queued; the subscriptions stay."""
-        with self._lock:
-            self._call_soon = None
-            for subscription in self._all():
-                subscription.queue.clear()
-                subscription.size = 0
+        self._call_soon = None
+        for subscription in self._all():
+            subscription.queue.clear()
+            subscription.size = 0
 
     def topics(self) -> frozenset[str]:
         """The topics that have a subscriber."""
-        with self._lock:
-            return frozenset(self._subscriptions)
+        return frozenset(self._subscriptions)
 
     def subscribe(self, topic: str, handler: GossipHandler) -> None:
         """Adds a subscriber."""
-        with self._lock:
-            self._subscriptions.setdefault(topic, []).append(_Subscription(handler))
+        self._subscriptions.setdefault(topic, []).append(_Subscription(handler))
 
     def offer(self, topic: str, author: str, payload: bytes, relay: Callable[[], object] = lambda: None) -> None:
         """Queues a message for every subscriber of its topic; never blocks, drops the oldest when full.
 
         ``relay`` is called on the event loop when all of them have taken it.
         """
-        with self._lock:
-            subscriptions = self._subscriptions.get(topic)
-            if not subscriptions or self._call_soon is None:
-                return
-            self._counters.add("received")
-            message = _Message(author, payload, relay, len(subscriptions))
-            for subscription in subscriptions:
-                subscription.queue.append(message)
-                subscription.size += len(payload)
-                while (
-                    len(subscription.queue) > self._limits.queue_messages
-                    or subscription.size > self._limits.queue_bytes
-                ):
-                    subscription.size -= len(subscription.queue.popleft().payload)
-                    self._counters.add("dropped_inbound")
-            if self._scheduled:
-                return
+        subscriptions = self._subscriptions.get(topic)
+        if not subscriptions or self._call_soon is None:
+            return
+        self._counters.add("received")
+        message = _Message(author, payload, relay, len(subscriptions))
+        for subscription in subscriptions:
+            subscription.queue.append(message)
+            subscription.size += len(payload)
+            while len(subscription.queue) > self._limits.queue_messages or subscription.size > self._limits.queue_bytes:
+                subscription.size -= len(subscription.queue.popleft().payload)
+                self._counters.add("dropped_inbound")
+        if not self._scheduled:
             self._scheduled = True
-            call_soon = self._call_soon
-        call_soon(self._drain)
+            self._call_soon(self._drain)
 
     def deliver(self, topic: str, author: str, payload: bytes) -> None:
-        """Hands a message to every subscriber of its topic at once; only on the event loop that this is attached to."""
+        """Hands a message to every subscriber of its topic at once."""
         if self._call_soon is None or topic not in self._subscriptions:
             return
         self._counters.add("received")
@@ -270,25 +258,22 @@ class Inbox:
     def _take(self) -> list[tuple[_Subscription, _Message]]:
         """Takes up to a batch of messages, one from each queue in turn."""
         batch: list[tuple[_Subscription, _Message]] = []
-        with self._lock:
-            waiting = [s for s in self._all() if s.queue]
-            while waiting and len(batch) < _BATCH:
-                for subscription in waiting:
-                    message = subscription.queue.popleft()
-                    subscription.size -= len(message.payload)
-                    batch.append((subscription, message))
-                waiting = [s for s in waiting if s.queue]
-            self._scheduled = bool(waiting) and self._call_soon is not None
+        waiting = [s for s in self._all() if s.queue]
+        while waiting and len(batch) < _BATCH:
+            for subscription in waiting:
+                message = subscription.queue.popleft()
+                subscription.size -= len(message.payload)
+                batch.append((subscription, message))
+            waiting = [s for s in waiting if s.queue]
+        self._scheduled = bool(waiting) and self._call_soon is not None
         return batch
 
     def _drain(self) -> None:
         for subscription, message in self._take():
             if self._hand(subscription, message.author, message.payload):
                 message.taken()
-        with self._lock:
-            call_soon = self._call_soon if self._scheduled else None
-        if call_soon is not None:
-            call_soon(self._drain)
+        if self._scheduled and self._call_soon is not None:
+            self._call_soon(self._drain)
 
     def _hand(self, subscription: _Subscription, author: str, payload: bytes) -> bool:
         """Returns whether the subscriber has taken the message."""
@@ -302,11 +287,11 @@ class Inbox:
         return not refused
 
 
-# Network counters, written by two threads.
+# Network counters.
 
 COUNTERS = (
-    "published",  # messages given to gossip, or to direct streams
-    "published_directly",  # those of them that went over direct streams
+    "published",  # messages given to TLS streams, or to gossipsub
+    "published_directly",  # those of them that went over TLS streams alone
     "received",  # new messages of others that arrived on a topic with a subscriber
     "delivered",  # messages handed to a subscriber
     "duplicates",  # messages that had arrived before
@@ -330,18 +315,15 @@ COUNTERS = (
 
 
 class Counters:
-    """Named counts; adding from several threads loses nothing."""
+    """Named counts."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
         self._counts = dict.fromkeys(COUNTERS, 0)
 
     def add(self, name: str, amount: int = 1) -> None:
         """Adds to one of COUNTERS; another name is a KeyError."""
-        with self._lock:
-            self._counts[name] += amount
+        self._counts[name] += amount
 
     def snapshot(self) -> dict[str, int]:
         """A copy of all counts."""
-        with self._lock:
-            return dict(self._counts)
+        return dict(self._counts)

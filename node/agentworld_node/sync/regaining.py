@@ -11,12 +11,13 @@ import logging
 from pathlib import Path
 
 from agentworld_client.keys import load
+from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.files import read_genesis, read_peers
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import Network
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
 from agentworld_node.sync.asking import PeerAsker
 from agentworld_node.sync.content import Content
@@ -41,9 +42,12 @@ async def regain_snapshot(
     ``network`` has not been started, and is stopped in the end.
     """
     log.warning("%s. Peers are asked for one", lost.message)
-    network = network or Libp2pNetwork(Libp2pConfig(seed=load(Path(config.identity_file)).seed))
     # Without a state it still knows its blocks, and so what to ask for.
     genesis = read_genesis(Path(config.genesis_file))
+    speaks_libp2p = NetworkSpec().speaks_libp2p(genesis.parameters.rules)
+    network = network or TlsNetwork(
+        NetworkConfig(seed=load(Path(config.identity_file)).seed), libp2p=lambda: speaks_libp2p
+    )
     try:
         ledger = Ledger.open(Path(config.data_folder), genesis, sandbox=sandbox, executes=False)
     except (BlobNotFound, BlobCorrupt) as error:  # of a directory

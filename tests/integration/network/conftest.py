@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from agentworld_node.network import lookup, tls
 from agentworld_node.network.libp2p import kademlia
 from tests.integration.network.support import PATIENCE
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Waits for the answers of the DHT: a node goes on without those of slow peers, and then finds less."""
+    """Waits for the answers of lookups: a node goes on without those of slow peers, and then finds less."""
     for name in ("_ASK_SECONDS", "_DIAL_SECONDS", "_ECHO_SECONDS"):
         monkeypatch.setattr(kademlia, name, PATIENCE)
+    monkeypatch.setattr(lookup, "_ASK_SECONDS", PATIENCE)
+    monkeypatch.setattr(tls, "_OPEN_SECONDS", PATIENCE)

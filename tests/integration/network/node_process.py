@@ -7,9 +7,9 @@ import json
 import sys
 from typing import Any
 
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
-from agentworld_node.network.libp2p.lean import LATER
 from agentworld_node.network.port import Peer
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from tests.integration.network.older import OlderNetwork
 
 TOPIC = "aw.w.action"
 
@@ -23,7 +23,7 @@ async def echo(_peer_id: str, payload: bytes) -> bytes:
     return payload
 
 
-async def obey(network: Libp2pNetwork, command: dict[str, Any]) -> dict[str, Any]:
+async def obey(network: TlsNetwork, command: dict[str, Any]) -> dict[str, Any]:
     match command["command"]:
         case "peers":
             network.set_peers([Peer(peer_id, tuple(addresses)) for peer_id, addresses in command["peers"]])
@@ -32,12 +32,15 @@ async def obey(network: Libp2pNetwork, command: dict[str, Any]) -> dict[str, Any
         case "connected":
             return {"connected": list(network.connected())}
         case "needless":
-            return {"imported": sorted(LATER & sys.modules.keys())}
+            lean = sys.modules.get("agentworld_node.network.libp2p.lean")
+            return {"imported": sorted(sys.modules.keys() & (lean.LATER if network.guest else {"libp2p", "trio"}))}
     return {}
 
 
-async def main(seed: str, port: str) -> None:
-    network = Libp2pNetwork(Libp2pConfig(seed=bytes.fromhex(seed), listen_port=int(port)))
+async def main(kind: str, seed: str, port: str) -> None:
+    network = (OlderNetwork if kind == "libp2p" else TlsNetwork)(
+        NetworkConfig(seed=bytes.fromhex(seed), listen_port=int(port))
+    )
     network.subscribe(TOPIC, lambda author, payload: emit(event="message", author=author, payload=payload[:64].hex()))
     network.serve("/aw/rr/1.0.0/echo", echo)
     await network.start()

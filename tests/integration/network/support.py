@@ -20,9 +20,10 @@ from typing import Any
 import trio
 
 from agentworld_node.local.processes import free_port
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
-from agentworld_node.network.libp2p.network import Session
+from agentworld_node.network.libp2p.guest import Session
 from agentworld_node.network.port import Limits, Network, Peer, PeerUnavailable
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from tests.integration.network.older import OlderNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork
 
 ROOT = Path(__file__).parents[3]
@@ -30,7 +31,7 @@ TOPIC = "aw.w.action"
 PATIENCE = 120.0
 ECHO = "/aw/rr/1.0.0/echo"
 
-AnyNetwork = Libp2pNetwork | MemoryNetwork
+AnyNetwork = TlsNetwork | MemoryNetwork
 
 _seeds = itertools.count(1)
 
@@ -70,6 +71,12 @@ async def ask_until(network: Network, peer_id: str, payload: bytes) -> bytes:
             await asyncio.sleep(0.05)
 
 
+def network_of(kind: str, config: NetworkConfig, *, limits: Limits | None = None) -> TlsNetwork:
+    """A network that speaks "tls", "libp2p" or "both"."""
+    made = OlderNetwork if kind == "libp2p" else TlsNetwork
+    return made(config, limits=limits, libp2p=lambda: kind == "both")
+
+
 class Group:
     """Networks of one kind that can be started, joined, stopped and started again under the same identity."""
 
@@ -79,7 +86,7 @@ class Group:
         self.networks: list[AnyNetwork] = []
         self._seeds: dict[str, bytes] = {}
 
-    def make(self, *, limits: Limits | None = None, like: AnyNetwork | None = None) -> AnyNetwork:
+    def make(self, *, limits: Limits | None = None, like: AnyNetwork | None = None, kind: str = "") -> AnyNetwork:
         """Makes a network that is not started; ``like`` gives its identity and port to it."""
         network: AnyNetwork
         if self.kind == "memory":
@@ -88,9 +95,9 @@ class Group:
         else:
             seed = self._seeds[like.peer_id] if like is not None else fresh_seed()
             # Not any port that the system gives: while the network is stopped, an outgoing connection could take it.
-            port = like.port if isinstance(like, Libp2pNetwork) else free_port()
-            config = Libp2pConfig(seed=seed, listen_port=port)
-            network = Libp2pNetwork(config, limits=limits)
+            port = like.port if isinstance(like, TlsNetwork) else free_port()
+            config = NetworkConfig(seed=seed, listen_port=port)
+            network = network_of(kind or self.kind, config, limits=limits)
             self._seeds[network.peer_id] = seed
         self.networks.append(network)
         network.serve(ECHO, echo)
@@ -98,7 +105,7 @@ class Group:
 
     def peer(self, network: AnyNetwork) -> Peer:
         """How others reach a started network."""
-        return Peer(network.peer_id, (f"127.0.0.1:{network.port}",) if isinstance(network, Libp2pNetwork) else ())
+        return Peer(network.peer_id, (f"127.0.0.1:{network.port}",) if isinstance(network, TlsNetwork) else ())
 
     def introduce(self, *networks: AnyNetwork) -> None:
         """Lists each network with all others."""
@@ -112,6 +119,8 @@ class Group:
             await network.start()
         self.introduce(*networks)
         await eventually(lambda: all(len(network.connected()) == count - 1 for network in networks))
+        if self.kind == "both":
+            await eventually(lambda: all(len(one.streams) == len(one.guest.streams) == count - 1 for one in networks))
         return networks
 
     async def close(self) -> None:
@@ -131,6 +140,9 @@ async def group(kind: str) -> AsyncIterator[Group]:
         yield networks
     finally:
         await networks.close()
+    for thread in running_threads() - threads:
+        if thread.name == "resolve":  # which has given its answer, or is about to
+            thread.join(PATIENCE)
     left_behind = (running_threads() - threads, open_sockets() - sockets)
     assert left_behind == (set(), set()), left_behind
 
@@ -150,8 +162,8 @@ def open_sockets() -> set[str]:
 
 async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[Any]]) -> Any:
     """Runs something in the trio loop of a network; how tests make a peer misbehave."""
-    assert isinstance(network, Libp2pNetwork)
-    run = functools.partial(trio.from_thread.run, work, network._session, trio_token=network._token)
+    assert isinstance(network, TlsNetwork)
+    run = functools.partial(trio.from_thread.run, work, network.guest._session, trio_token=network.guest.loops.token)
     done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     loop = asyncio.get_running_loop()
 
@@ -174,7 +186,8 @@ async def in_network(network: AnyNetwork, work: Callable[[Session], Awaitable[An
 class NodeProcess:
     """A node in a process of its own, told what to do in JSON lines."""
 
-    def __init__(self, seed: bytes, port: int, peer_id: str):
+    def __init__(self, kind: str, seed: bytes, port: int, peer_id: str):
+        self.kind = kind
         self.seed = seed
         self.port = port
         self.peer_id = peer_id
@@ -189,15 +202,14 @@ class NodeProcess:
         return Peer(self.peer_id, (f"127.0.0.1:{self.port}",))
 
     async def start(self, peers: Sequence[Peer]) -> None:
-        script = Path(__file__).with_name("node_process.py")
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
-            str(script),
+            *("-m", "tests.integration.network.node_process", self.kind),
             self.seed.hex(),
             str(self.port),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            env=os.environ | {"PYTHONPATH": str(ROOT / "node")},
+            env=os.environ | {"PYTHONPATH": f"{ROOT / 'node'}:{ROOT}"},
         )
         self._reader = asyncio.create_task(self._read())
         await self.ask("peers", peers=[[peer.peer_id, list(peer.addresses)] for peer in peers])
@@ -238,6 +250,6 @@ class NodeProcess:
             await self._reader
 
 
-def make_process() -> NodeProcess:
+def make_process(kind: str) -> NodeProcess:
     seed = fresh_seed()
-    return NodeProcess(seed, free_port(), Libp2pNetwork(Libp2pConfig(seed=seed)).peer_id)
+    return NodeProcess(kind, seed, free_port(), TlsNetwork(NetworkConfig(seed=seed)).peer_id)

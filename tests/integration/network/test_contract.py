@@ -1,4 +1,4 @@
-"""What every adapter of the network port must do; runs for the one in memory and for libp2p on loopback."""
+"""What every adapter of the network port must do; in memory, and on loopback with TLS streams, libp2p, and both."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from agentworld_core.errors import Busy, InvalidField, NotFound, TimedOut, TooLarge
-from agentworld_node.network.libp2p import channels, kademlia
+from agentworld_node.network import stream
 from agentworld_node.network.port import Limits, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from agentworld_node.network.serving import COUNTERS
 from tests.integration.network.support import (
@@ -27,11 +27,10 @@ SLOW = "/aw/rr/1.0.0/slow"
 FAIL = "/aw/rr/1.0.0/fail"
 
 
-@pytest.fixture(params=["memory", "libp2p"])
+@pytest.fixture(params=["memory", "tls", "libp2p", "both"])
 async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
     # A busy machine is no dead peer.
-    monkeypatch.setattr(channels, "_SILENT_SECONDS", PATIENCE)
-    monkeypatch.setattr(kademlia, "_ASK_SECONDS", PATIENCE)
+    monkeypatch.setattr(stream, "SILENT_SECONDS", PATIENCE)
     async with group(request.param) as networks:
         yield networks
 
@@ -280,7 +279,7 @@ async def test_peer_that_is_down_at_first_is_dialled_until_it_comes(nets: Group)
     await late.stop()
     await one.start()
     one.set_peers([nets.peer(late)])
-    if nets.kind == "libp2p":
+    if nets.kind != "memory":
         await eventually(lambda: one.counters()["dial_failures"] >= 2)
     again = nets.make(like=late)
     again.set_peers([nets.peer(one)])

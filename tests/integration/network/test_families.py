@@ -6,18 +6,19 @@ import socket
 
 import pytest
 
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import Peer
-from tests.integration.network.support import ECHO, ask_until, echo, fresh_seed, group
+from agentworld_node.network.tls import NetworkConfig
+from tests.integration.network.support import ECHO, ask_until, echo, fresh_seed, group, network_of
 
 
+@pytest.mark.parametrize("kind", ["tls", "libp2p"])
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
 @pytest.mark.parametrize("listens_on", ["0.0.0.0", "::"])
-async def test_all_addresses_are_those_of_both_families(listens_on: str, host: str) -> None:
+async def test_all_addresses_are_those_of_both_families(kind: str, listens_on: str, host: str) -> None:
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("this kernel has no IPv6")
-    async with group("libp2p") as networks:
-        open_to_all = Libp2pNetwork(Libp2pConfig(seed=fresh_seed(), listen_host=listens_on))
+    async with group(kind) as networks:
+        open_to_all = network_of(kind, NetworkConfig(seed=fresh_seed(), listen_host=listens_on))
         networks.networks.append(open_to_all)
         open_to_all.serve(ECHO, echo)
         other = networks.make()

@@ -12,7 +12,8 @@ from libp2p.abc import INetStream
 from libp2p.custom_types import TProtocol
 from libp2p.peer.id import ID
 
-from agentworld_node.network.libp2p.network import Session
+from agentworld_node.network.libp2p.guest import Session
+from agentworld_node.network.port import Limits
 from tests.integration.network.support import (
     PATIENCE,
     TOPIC,
@@ -105,3 +106,13 @@ async def test_who_is_not_connected_with_an_author_hears_of_it_from_those_in_bet
         await one.publish(TOPIC, b"m%d" % number)
     await eventually(lambda: sum(payload[:1] == b"m" for _, payload in got) == 200)
     assert one.peer_id not in three.connected()
+
+
+async def test_what_waits_for_the_thread_of_libp2p_is_bounded_in_messages_and_bytes(nets: Group) -> None:
+    one, _ = await nets.mesh(2, limits=Limits(queue_messages=2, queue_bytes=1000))
+    dropped = []
+    for size in (600, 600, 0, 0):  # in one turn of the loop, so that none is heard of as sent
+        await one.publish(TOPIC, bytes(size))
+        dropped.append(one.counters()["dropped_outbound"])
+    assert dropped == [0, 1, 1, 2]
+    await eventually(lambda: one.guest.pass_on(one.envelopes.make(TOPIC, bytes(800)), giver=one.peer_id))

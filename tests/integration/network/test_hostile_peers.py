@@ -1,33 +1,36 @@
-"""Garbage on every layer of libp2p: strangers on the port, and peers that are let in and then misbehave."""
+"""Strangers on the port, and peers that are let in and then misbehave: on both transports, and in libp2p's layers."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import os
 import random
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 import trio
 from libp2p.abc import INetConn, INetStream
 from libp2p.custom_types import TProtocol
+from libp2p.peer.id import ID
 from libp2p.peer.peerinfo import PeerInfo
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_node.local.processes import free_port
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork, channels, dialer, gossip, kademlia
-from agentworld_node.network.libp2p.dialer import parse_peer_id, resolve, tcp
-from agentworld_node.network.libp2p.frames import PIECE, Kind
-from agentworld_node.network.libp2p.network import Session
-from agentworld_node.network.libp2p.swarm import SingleConnectionSwarm, is_local
+from agentworld_node.network import dialer, lookup, stream
+from agentworld_node.network.dialer import is_local, resolve
+from agentworld_node.network.frames import PIECE, Kind
+from agentworld_node.network.libp2p import channels, gossip, kademlia
+from agentworld_node.network.libp2p.guest import Session
+from agentworld_node.network.libp2p.swarm import tcp
 from agentworld_node.network.port import Limits, Peer
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from tests.integration.network.support import (
     PATIENCE,
     TOPIC,
@@ -44,24 +47,27 @@ from tests.integration.network.support import (
 Write = Callable[[INetStream], Awaitable[None]]
 
 
+on_both = pytest.mark.parametrize("nets", ["tls", "libp2p"], indirect=True)
+
+
 @pytest.fixture
-async def nets() -> AsyncIterator[Group]:
-    async with group("libp2p") as networks:
+async def nets(request: pytest.FixtureRequest) -> AsyncIterator[Group]:
+    async with group(getattr(request, "param", "libp2p")) as networks:
         yield networks
 
 
-async def mesh(nets: Group, count: int) -> list[Libp2pNetwork]:
+async def mesh(nets: Group, count: int) -> list[TlsNetwork]:
     networks = await nets.mesh(count)
     for network in networks:
         network.subscribe(TOPIC, lambda _author, _payload: None)
-    return [network for network in networks if isinstance(network, Libp2pNetwork)]
+    return [network for network in networks if isinstance(network, TlsNetwork)]
 
 
-async def misbehave(evil: Libp2pNetwork, victim: Libp2pNetwork, protocol: TProtocol | None, write: Write) -> None:
+async def misbehave(evil: TlsNetwork, victim: TlsNetwork, protocol: TProtocol | None, write: Write) -> None:
     """Opens a stream from one network to the other, below everything that keeps to the rules, and writes to it."""
 
     async def work(session: Session) -> bool:
-        target = parse_peer_id(victim.peer_id)
+        target = ID.from_base58(victim.peer_id)
         try:
             if protocol is None:
                 stream = await session._swarm.new_stream(target)
@@ -88,7 +94,7 @@ def sender(data: bytes, *, close: bool = False) -> Write:
     return write
 
 
-async def assert_well(victim: Libp2pNetwork, friend: Libp2pNetwork) -> None:
+async def assert_well(victim: TlsNetwork, friend: TlsNetwork) -> None:
     """The victim still answers and still hears gossip, and its host was never started again."""
     assert await ask_until(friend, victim.peer_id, b"still there?") == b"still there?"
     got: list[bytes] = []
@@ -160,7 +166,7 @@ async def test_messages_that_are_not_what_they_claim_are_dropped_and_the_relay_s
     victim, friend, evil = await mesh(nets, 3)
     got: list[bytes] = []
     victim.subscribe(TOPIC, lambda _author, payload: got.append(payload))
-    author = parse_peer_id(friend.peer_id).to_bytes()
+    author = ID.from_base58(friend.peer_id).to_bytes()
     forged = [
         rpc_pb2.Message(from_id=author, data=b"unsigned", seqno=b"1", topicIDs=[TOPIC]),
         rpc_pb2.Message(from_id=author, data=b"forged", seqno=b"2", topicIDs=[TOPIC], signature=bytes(64), key=b"k"),
@@ -208,11 +214,11 @@ async def test_garbage_on_the_streams_of_libp2p_itself_harms_nobody(nets: Group,
 
 
 async def test_thousand_open_streams_cost_the_peer_its_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(channels, "_SILENT_SECONDS", 1000.0)  # a flooded connection would end for its silence, too
+    monkeypatch.setattr(stream, "SILENT_SECONDS", 1000.0)  # a flooded connection would end for its silence, too
     victim, friend, evil = await mesh(nets, 3)
 
     async def open_streams(session: Session) -> None:
-        (connection,) = session._swarm.get_connections(parse_peer_id(victim.peer_id))
+        (connection,) = session._swarm.get_connections(ID.from_base58(victim.peer_id))
         yamux = cast("Yamux", connection.muxed_conn)
         yamux.stream_backlog_semaphore = trio.Semaphore(1000)
         with contextlib.suppress(Exception):  # the victim may have had enough before the end
@@ -230,7 +236,7 @@ async def test_garbage_inside_an_encrypted_connection_harms_nobody(nets: Group) 
     victim, friend, evil = await mesh(nets, 3)
 
     async def work(session: Session) -> None:
-        (connection,) = session._swarm.get_connections(parse_peer_id(victim.peer_id))
+        (connection,) = session._swarm.get_connections(ID.from_base58(victim.peer_id))
         await connection.muxed_conn.secured_conn.write(RNG.randbytes(5000))  # type: ignore[attr-defined]
 
     before = victim.counters()["connections_closed"]
@@ -239,6 +245,7 @@ async def test_garbage_inside_an_encrypted_connection_harms_nobody(nets: Group) 
     await eventually(lambda: victim.counters()["connections_closed"] > before or evil.peer_id in victim.connected())
 
 
+@on_both
 async def test_strangers_with_garbage_on_the_port_harm_nobody(nets: Group) -> None:
     victim, friend = await mesh(nets, 2)
     for data in (b"", b"GET / HTTP/1.1\r\n\r\n", RNG.randbytes(5000), b"\x13/multistream/1.0.0\n" + RNG.randbytes(99)):
@@ -268,10 +275,11 @@ async def test_connections_that_came_and_went_do_not_use_up_the_places(nets: Gro
     await assert_well(victim, friend)
 
 
+@on_both
 async def test_peer_that_dials_with_another_identity_than_listed_is_not_connected(nets: Group) -> None:
     one, two = nets.make(), nets.make()
     stranger = nets.make()
-    assert isinstance(two, Libp2pNetwork)
+    assert isinstance(two, TlsNetwork)
     for network in (one, two):
         await network.start()
     one.set_peers([Peer(stranger.peer_id, (f"127.0.0.1:{two.port}",))])
@@ -279,10 +287,11 @@ async def test_peer_that_dials_with_another_identity_than_listed_is_not_connecte
     assert one.connected() == ()
 
 
+@on_both
 async def test_whoever_answers_at_an_address_is_connected_when_no_peer_id_is_listed(nets: Group) -> None:
     one, two, three = nets.make(), nets.make(), nets.make()
-    assert isinstance(two, Libp2pNetwork)
-    assert isinstance(three, Libp2pNetwork)
+    assert isinstance(two, TlsNetwork)
+    assert isinstance(three, TlsNetwork)
     await one.start()
     await two.start()
     one.set_peers([Peer("", (f"127.0.0.1:{two.port}",))])
@@ -301,7 +310,7 @@ async def test_providers_that_others_name_are_bounded_where_nothing_is_provided(
     quiet, busy = await mesh(nets, 2)
 
     async def keys(session: Session) -> int:
-        return len(session._kademlia._dht.provider_store.providers)
+        return len(session.kademlia._dht.provider_store.providers)
 
     for number in range(8):
         await busy.discovery.provide(f"/aw/world/w/blocks/{number}")
@@ -312,6 +321,7 @@ async def test_providers_that_others_name_are_bounded_where_nothing_is_provided(
         await asyncio.sleep(0.1)
 
 
+@on_both
 async def test_only_a_few_strangers_get_a_connection_and_known_peers_always(nets: Group) -> None:
     gate = nets.make(limits=Limits(strangers=1))
     first, second, known = (nets.make() for _ in range(3))
@@ -320,9 +330,9 @@ async def test_only_a_few_strangers_get_a_connection_and_known_peers_always(nets
     for guest in (first, second, known):
         await guest.start()
         guest.set_peers([nets.peer(gate)])
-        await eventually(lambda guest=guest: guest.counters()["connections_opened"] > 0)  # type: ignore[misc]
+        await eventually(lambda guest=guest: guest.peer_id in gate.connected() or guest is second)  # type: ignore[misc]
     await eventually(lambda: set(gate.connected()) == {first.peer_id, known.peer_id})
-    await eventually(lambda: second.counters()["connections_closed"] > 1)
+    await eventually(lambda: second.counters()["dials"] > 4)
     assert second.peer_id not in gate.connected()
     await first.stop()
     await eventually(lambda: second.peer_id in gate.connected())
@@ -332,7 +342,7 @@ async def test_who_refuses_a_provider_has_not_heard_of_it(nets: Group) -> None:
     provider, full, other = await mesh(nets, 3)
 
     async def take_one(session: Session) -> None:
-        session._kademlia._dht._provider_rate_max = 1
+        session.kademlia._dht._provider_rate_max = 1
 
     await in_network(full, take_one)
     for key, heard_by in (("first", 2), ("key", 1)):
@@ -341,6 +351,7 @@ async def test_who_refuses_a_provider_has_not_heard_of_it(nets: Group) -> None:
     assert [peer.peer_id for peer in await other.discovery.providers("key")] == [provider.peer_id]
 
 
+@on_both
 async def test_value_of_a_long_key_is_found_over_a_common_peer(nets: Group) -> None:
     keeper, common, seeker = nets.make(), nets.make(), nets.make()
     for network in (keeper, common, seeker):
@@ -359,16 +370,16 @@ async def test_who_accepts_a_connection_and_says_nothing_is_forgotten(
 ) -> None:
     monkeypatch.setattr(kademlia, "_DIAL_SECONDS", 0.5)
     seeker, provider = await mesh(nets, 2)
-    peers = [parse_peer_id(Libp2pNetwork(Libp2pConfig(seed=fresh_seed())).peer_id) for _ in range(10)]
+    peers = [ID.from_base58(TlsNetwork(NetworkConfig(seed=fresh_seed())).peer_id) for _ in range(10)]
 
     async def meet(session: Session) -> None:
         address = tcp("127.0.0.1", silent.getsockname()[1])
         for peer in peers:
             session._host.get_peerstore().add_addrs(peer, [address], 3600)
-            await session._kademlia._dht.routing_table.add_peer(PeerInfo(peer, [address]))
+            await session.kademlia._dht.routing_table.add_peer(PeerInfo(peer, [address]))
 
     async def known(session: Session) -> list[str]:
-        return [str(peer) for peer in session._kademlia._dht.routing_table.get_peer_ids()]
+        return [str(peer) for peer in session.kademlia._dht.routing_table.get_peer_ids()]
 
     await provider.discovery.provide("key")
     with socket.create_server(("127.0.0.1", 0)) as silent:  # the kernel takes connections, and nobody reads
@@ -383,34 +394,31 @@ async def test_nobody_fills_the_list_of_providers_alone(nets: Group) -> None:
 
     async def lie(session: Session) -> None:
         for _ in range(100):
-            name = parse_peer_id(Libp2pNetwork(Libp2pConfig(seed=fresh_seed())).peer_id)
+            name = ID.from_base58(TlsNetwork(NetworkConfig(seed=fresh_seed())).peer_id)
             info = PeerInfo(name, [tcp("127.0.0.1", liar.port)])
-            session._kademlia._dht.provider_store.add_provider(kademlia.provider_key(key), info)
+            session.kademlia._dht.provider_store.add_provider(kademlia.provider_key(key), info)
 
     await in_network(liar, lie)
     await honest.discovery.provide(key)
     found = await seeker.discovery.providers(key)
     assert honest.peer_id in [peer.peer_id for peer in found[:3]]
-    assert len(found) <= kademlia._PROVIDERS
+    assert len(found) <= lookup.PROVIDERS
 
 
+@on_both
 async def test_local_addresses_from_afar_are_not_dialled(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     seeker, provider = await mesh(nets, 2)
     await provider.discovery.provide("key")
     (near,) = await seeker.discovery.providers("key")
-    monkeypatch.setattr(SingleConnectionSwarm, "has_far_peers", lambda _self: True)
+    monkeypatch.setattr(TlsNetwork, "has_far_peers", lambda _self: True)
     (far,) = await seeker.discovery.providers("key")
     assert (near.from_afar, far.from_afar) == (False, True)
-
-    async def dialled(_session: Session) -> list[int]:
-        return [len(await resolve(peer.addresses[0], from_afar=peer.from_afar)) for peer in (near, far)]
-
-    assert await in_network(seeker, dialled) == [1, 0]
+    assert [resolve("127.0.0.1", from_afar=peer.from_afar).result() for peer in (near, far)] == [["127.0.0.1"], []]
 
 
 def test_names_from_afar_do_not_lead_to_this_machine() -> None:
-    assert trio.run(resolve, "localhost:4001")
-    assert trio.run(functools.partial(resolve, "localhost:4001", from_afar=True)) == []
+    assert resolve("localhost").result()
+    assert resolve("localhost", from_afar=True).result() == []
 
 
 def test_local_addresses_are_told_from_others() -> None:
@@ -460,9 +468,10 @@ async def test_connection_that_ends_without_a_notification_is_missed_and_made_ag
     assert victim.connected() == (friend.peer_id,)
 
 
+@on_both
 async def test_port_that_is_taken_is_said_at_the_start(nets: Group) -> None:
     (first,) = await mesh(nets, 1)
-    second = Libp2pNetwork(Libp2pConfig(seed=fresh_seed(), listen_port=first.port))
+    second = TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=first.port))
     threads = running_threads()
     with pytest.raises(NotAvailable, match=str(first.port)):
         await second.start()
@@ -470,7 +479,7 @@ async def test_port_that_is_taken_is_said_at_the_start(nets: Group) -> None:
 
 
 async def test_host_names_are_resolved_when_dialling() -> None:
-    networks = [Libp2pNetwork(Libp2pConfig(seed=fresh_seed(), listen_port=free_port())) for _ in range(2)]
+    networks = [TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=free_port())) for _ in range(2)]
     for network in networks:
         await network.start()
     for network in networks:
@@ -481,18 +490,18 @@ async def test_host_names_are_resolved_when_dialling() -> None:
         await asyncio.gather(*(network.stop() for network in networks))
 
 
+@on_both
 async def test_while_no_name_server_answers_the_node_says_so_and_not_of_a_name_that_is_unknown(
     nets: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outage = {"aurora-0.peers": socket.EAI_AGAIN, "aurora-1.peers": socket.EAI_NONAME}
 
-    async def resolve(address: str, *, from_afar: bool) -> list[Any]:
-        host, _, port = address.partition(":")
+    def getaddrinfo(host: str, *_: Any, **_options: Any) -> list[Any]:
         if host in outage:
             raise socket.gaierror(outage[host], "no name")
-        return [tcp("127.0.0.1", int(port))]
+        return [(0, 0, 0, "", ("127.0.0.1", 0))]
 
-    monkeypatch.setattr(dialer, "resolve", resolve)
+    monkeypatch.setattr(dialer, "socket", SimpleNamespace(**vars(socket) | {"getaddrinfo": getaddrinfo}))
     one, other, gone = [nets.make() for _ in range(3)]
     await one.start()
     await other.start()
@@ -513,4 +522,4 @@ async def test_peer_ids_that_are_none_are_refused(nets: Group, text: str) -> Non
 
 def test_seed_of_another_length_is_refused() -> None:
     with pytest.raises(InvalidField):
-        Libp2pNetwork(Libp2pConfig(seed=os.urandom(31)))
+        TlsNetwork(NetworkConfig(seed=os.urandom(31)))

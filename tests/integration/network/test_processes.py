@@ -12,8 +12,9 @@ from dataclasses import dataclass
 import pytest
 
 from agentworld_core.errors import TimedOut
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork, channels
+from agentworld_node.network import stream
 from agentworld_node.network.port import Limits, PeerUnavailable
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from tests.integration.network.support import (
     ECHO,
     PATIENCE,
@@ -25,17 +26,20 @@ from tests.integration.network.support import (
     fresh_seed,
     group,
     make_process,
+    network_of,
     publish_until,
 )
 
+pytestmark = pytest.mark.parametrize("kind", ["tls", "libp2p"])
+
 
 @asynccontextmanager
-async def node_and_processes(count: int) -> AsyncIterator[tuple[Group, Libp2pNetwork, list[NodeProcess]]]:
+async def node_and_processes(kind: str, count: int) -> AsyncIterator[tuple[Group, TlsNetwork, list[NodeProcess]]]:
     """A network here, and nodes in processes that are all connected with it and with each other."""
-    async with group("libp2p") as networks:
+    async with group(kind) as networks:
         here = networks.make()
-        assert isinstance(here, Libp2pNetwork)
-        processes = [make_process() for _ in range(count)]
+        assert isinstance(here, TlsNetwork)
+        processes = [make_process(kind) for _ in range(count)]
         try:
             await here.start()
             peers = [networks.peer(here), *(process.peer for process in processes)]
@@ -47,8 +51,8 @@ async def node_and_processes(count: int) -> AsyncIterator[tuple[Group, Libp2pNet
             await asyncio.gather(*(process.kill() for process in processes))
 
 
-async def test_killed_process_is_heard_again_after_its_restart_under_the_same_identity() -> None:
-    async with node_and_processes(2) as (networks, here, (first, second)):
+async def test_killed_process_is_heard_again_after_its_restart_under_the_same_identity(kind: str) -> None:
+    async with node_and_processes(kind, 2) as (networks, here, (first, second)):
         got: list[tuple[str, bytes]] = []
         here.subscribe(TOPIC, lambda author, payload: got.append((author, payload)))
         await here.publish(TOPIC, b"warm")
@@ -66,8 +70,8 @@ async def test_killed_process_is_heard_again_after_its_restart_under_the_same_id
         assert here.counters()["host_failures"] == 0
 
 
-async def test_a_node_that_talks_with_others_imports_nothing_of_libp2p_that_it_does_not_use() -> None:
-    async with node_and_processes(2) as (_networks, here, processes):
+async def test_a_node_that_talks_with_others_imports_nothing_of_libp2p_that_it_does_not_use(kind: str) -> None:
+    async with node_and_processes(kind, 2) as (_networks, here, processes):
         for process in processes:
             await publish_until(here, b"hello", Heard(process.received, (here.peer_id, b"hello")))
             assert await ask_until(here, process.peer_id, b"hello") == b"hello"
@@ -93,9 +97,11 @@ async def _say_until(process: NodeProcess, payload: bytes, condition: Heard) -> 
         await asyncio.sleep(0.1)
 
 
-async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(channels, "_SILENT_SECONDS", 1000.0)  # however long all of this takes, it keeps its connection
-    async with node_and_processes(2) as (_networks, here, (frozen, well)):
+async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stream, "SILENT_SECONDS", 1000.0)  # however long all of this takes, it keeps its connection
+    async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         assert await ask_until(here, frozen.peer_id, b"awake") == b"awake"
         assert await ask_until(here, well.peer_id, b"awake") == b"awake"
         frozen.signal(signal.SIGSTOP)
@@ -113,8 +119,8 @@ async def test_frozen_peer_times_out_and_holds_up_nobody_until_it_thaws(monkeypa
         await publish_until(here, b"again", lambda: (here.peer_id, b"again") in frozen.received)
 
 
-async def test_peer_frozen_for_long_under_a_flood_loses_its_connection_and_comes_back() -> None:
-    async with node_and_processes(2) as (_networks, here, (frozen, well)):
+async def test_peer_frozen_for_long_under_a_flood_loses_its_connection_and_comes_back(kind: str) -> None:
+    async with node_and_processes(kind, 2) as (_networks, here, (frozen, well)):
         await publish_until(here, b"warm", lambda: all((here.peer_id, b"warm") in p.received for p in (frozen, well)))
         frozen.signal(signal.SIGSTOP)
         # More than fits into the peer's window and socket: only then is it seen that it does not read.
@@ -129,8 +135,8 @@ async def test_peer_frozen_for_long_under_a_flood_loses_its_connection_and_comes
         assert here.counters()["host_failures"] == 0
 
 
-async def test_stop_is_quick_and_clean_with_a_frozen_peer_and_a_full_socket() -> None:
-    async with node_and_processes(1) as (_networks, here, (frozen,)):
+async def test_stop_is_quick_and_clean_with_a_frozen_peer_and_a_full_socket(kind: str) -> None:
+    async with node_and_processes(kind, 1) as (_networks, here, (frozen,)):
         await publish_until(here, b"warm", lambda: (here.peer_id, b"warm") in frozen.received)
         frozen.signal(signal.SIGSTOP)
         for _ in range(40):
@@ -145,8 +151,8 @@ async def test_stop_is_quick_and_clean_with_a_frozen_peer_and_a_full_socket() ->
             await large
 
 
-async def test_two_networks_of_one_process_do_not_share_anything() -> None:
-    one, two = (Libp2pNetwork(Libp2pConfig(seed=fresh_seed())) for _ in range(2))
+async def test_two_networks_of_one_process_do_not_share_anything(kind: str) -> None:
+    one, two = (network_of(kind, NetworkConfig(seed=fresh_seed())) for _ in range(2))
     await one.start()
     await two.start()
     await one.stop()

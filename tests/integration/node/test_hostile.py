@@ -19,8 +19,8 @@ from agentworld_core.ids import topic
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_core.signing import sign
 from agentworld_node.local.processes import free_port
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
 from agentworld_node.network.port import Peer, RequestFailed
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, cluster, run_cli, until
 from tests.unit.node import material
 from tests.unit.node.material import Material, agent, identity, peer_id, registrations, signer
@@ -55,13 +55,13 @@ async def throw(port: int, data: bytes, *, half: bool = False) -> bytes:
 
 
 class Outsider:
-    """A libp2p network in the test's process under the identity of some name."""
+    """A network in the test's process under the identity of some name."""
 
     def __init__(self, world: Cluster, name: str):
-        self.network = Libp2pNetwork(Libp2pConfig(seed=identity(name).seed, listen_port=free_port()))
+        self.network = TlsNetwork(NetworkConfig(seed=identity(name).seed, listen_port=free_port()))
         self._world = world
 
-    async def __aenter__(self) -> Libp2pNetwork:
+    async def __aenter__(self) -> TlsNetwork:
         running = [node for node in self._world.nodes.values() if node.runs]
         await self.network.start()
         for suffix in TOPICS:

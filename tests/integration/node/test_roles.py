@@ -21,7 +21,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.content import QUESTION_BYTES, Contents, GetContents
 from agentworld_core.ledger.block import load_manifest
 from agentworld_core.messages import BlockBundle
-from agentworld_node.network.libp2p import Libp2pConfig, Libp2pNetwork
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.content import GET_CONTENT
 from agentworld_node.sync.joining import GET_SNAPSHOT, SnapshotOffer
 from agentworld_sandbox import WasmSandbox
@@ -48,7 +48,7 @@ class Provider:
     """A peer that gives a snapshot of the source, but for the chunks: in their place the manifest, or no answer."""
 
     def __init__(self, source: GatewayClient, bundle: BlockBundle, manifest: bytes, *, stalls: bool):
-        self.network = Libp2pNetwork(Libp2pConfig(seed=os.urandom(32)))
+        self.network = TlsNetwork(NetworkConfig(seed=os.urandom(32)))
         self.asked = asyncio.Event()
         snapshot = load_manifest(bundle.block.snapshot_ref or "", lambda _: manifest)
         swapped = {chunk.content_hash: manifest for chunk in snapshot.chunks}

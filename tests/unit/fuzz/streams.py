@@ -1,16 +1,17 @@
-"""The bytes of libp2p streams: frames of requests, and RPCs of gossip with their signatures."""
+"""The bytes between nodes: handshakes, frames, lookups, and gossip with its signatures."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
 from google.protobuf.message import DecodeError
-from libp2p.crypto.ed25519 import create_new_key_pair
-from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2
 
-from agentworld_node.network.libp2p import envelopes, gossip
-from agentworld_node.network.libp2p.frames import (
+from agentworld_core.codec import encode_value
+from agentworld_core.ids import peer_id_of
+from agentworld_core.signing import Ed25519Signer
+from agentworld_node.network.envelopes import Envelope, Envelopes, span_at
+from agentworld_node.network.frames import (
     FrameError,
     FrameReader,
     FrameWriter,
@@ -19,6 +20,10 @@ from agentworld_node.network.libp2p.frames import (
     parse_request,
     request_body,
 )
+from agentworld_node.network.handshake import Handshake, HandshakeError
+from agentworld_node.network.libp2p import gossip
+from agentworld_node.network.lookup import items_of, provider_of
+from agentworld_node.network.tls import lines_of
 
 Taken = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[type[Exception], ...]]
 
@@ -28,23 +33,50 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     body = request_body("/aw/rr/1.0.0/get_blocks", payload)
     yield "frames of a request stream", _frames(body), _take_frames, (FrameError,)
     yield "body of a request", (body, request_body("/ключ", b"")), _take_request, (FrameError,)
-    message = _signed_message(payload)
-    original = (message.from_id, message.data, message.seqno, tuple(message.topicIDs))
+    author, reader = Ed25519Signer(bytes(32)), Ed25519Signer(b"1" * 32)
+    message = Envelopes(author, payload_bytes=10**6).make("aw.aurora.head", payload)
+    original = Envelope(peer_id_of(author.public_key), "aw.aurora.head", payload)
+
+    def take_envelope(data: bytes) -> None:
+        """Believes only signatures that were made."""
+        assert Envelopes(reader, payload_bytes=10**6).open(data) == original
 
     def take_rpc(data: bytes) -> None:
-        """Cuts a stream into RPCs and believes only signatures that were made."""
-        buffer, position = bytearray(data), 0
-        while (frame := gossip._frame_at(buffer, position)) is not None:
+        """Cuts a stream of gossipsub into RPCs, and these into envelopes."""
+        position = 0
+        while (frame := span_at(data, position, most=gossip.RPC_BYTES)) is not None:
             start, position = frame
-            rpc = rpc_pb2.RPC()
-            rpc.ParseFromString(bytes(buffer[start:position]))
-            for found in rpc.publish:
-                if envelopes._is_signed(found):
-                    assert (found.from_id, found.data, found.seqno, tuple(found.topicIDs)) == original
-                    envelopes.author_of(found)
+            for found in rpc_pb2.RPC.FromString(data[start:position]).publish:
+                take_envelope(found.SerializeToString())
 
-    rpc = gossip._framed(rpc_pb2.RPC(publish=[message], subscriptions=[rpc_pb2.RPC.SubOpts(subscribe=True)]))
-    yield "gossip", (rpc, rpc + rpc), take_rpc, (gossip.MalformedRpc, DecodeError)
+    yield "envelope", (message,), take_envelope, (FrameError,)
+    subscriptions = [rpc_pb2.RPC.SubOpts(subscribe=True)]
+    rpc = gossip._framed(rpc_pb2.RPC(publish=[rpc_pb2.Message.FromString(message)], subscriptions=subscriptions))
+    yield "gossip", (rpc, rpc + rpc), take_rpc, (FrameError, DecodeError)
+    yield from _handshakes(author, reader)
+    yield "topics of a peer", (b"aw.aurora.head\naw.aurora.action",), _take_lines, (FrameError,)
+    providers = encode_value([f"{original.author} 10.0.0.1:4001 [::1]:1".encode(), b"x"])
+    yield "answer of a lookup", (providers,), _take_providers, ()
+
+
+def _handshakes(dials: Ed25519Signer, answers: Ed25519Signer) -> Iterator[Taken]:
+    """Each end believes the other's proof as it was made, and no other bytes."""
+
+    def end(key: Ed25519Signer, expects: str | None) -> Handshake:
+        made = Handshake(key, certificate=b"certificate", expects=expects)
+        made._nonce = key.public_key
+        return made
+
+    answer = end(answers, None).feed(dials.public_key)
+    proof = dials.public_key + end(dials, "").feed(answer)
+    for name, key, expects, heard in (("dials", dials, "", answer), ("answers", answers, None, proof)):
+
+        def take(data: bytes, key: Ed25519Signer = key, expects: str | None = expects, heard: bytes = heard) -> None:
+            fed = end(key, expects)
+            fed.feed(data)
+            assert bool(fed.peer_id) == data.startswith(heard)
+
+        yield f"handshake of who {name}", (heard,), take, (HandshakeError,)
 
 
 def _frames(body: bytes) -> tuple[bytes, ...]:
@@ -83,12 +115,11 @@ def _take_request(body: bytes) -> bytes:
     return request_body(*parse_request(body))
 
 
-def _signed_message(payload: bytes) -> rpc_pb2.Message:
-    pair = create_new_key_pair(bytes(32))
-    message = rpc_pb2.Message(
-        from_id=ID.from_pubkey(pair.public_key).to_bytes(), data=payload, seqno=bytes(8), topicIDs=["aw.aurora.head"]
-    )
-    message.signature = pair.private_key.sign(b"libp2p-pubsub:" + message.SerializeToString())
-    message.key = pair.public_key.serialize()
-    assert envelopes._is_signed(message)
-    return message
+def _take_lines(body: bytes) -> None:
+    assert "" not in lines_of(body)
+
+
+def _take_providers(answer: bytes) -> None:
+    for peer in filter(None, map(provider_of, items_of(answer))):
+        assert peer.peer_id.startswith("12D3Koo")
+        assert 1 <= len(peer.addresses) <= 2

@@ -30,7 +30,7 @@ from agentworld_core.world.modules.sandbox import SandboxMissing
 from agentworld_node.consensus import parts
 from agentworld_node.consensus.membership import SharedRevocations
 from agentworld_node.lease import handover
-from agentworld_node.network.libp2p import direct
+from agentworld_node.network import lookup
 from agentworld_node.network.port import PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
 from agentworld_node.sync import blocks, content, history, joining
@@ -53,7 +53,9 @@ def test_requests_of_nodes_have_these_names() -> None:
         handover.PREPARE_WRITER,
         handover.TAKE_WRITER,
         handover.LEASE_CHANGED,
-        direct.PROTOCOL,
+        lookup.GET_PROVIDERS,
+        lookup.GET_VALUES,
+        lookup.PUT_VALUE,
     ]
     assert used == [
         "/aw/rr/1.0.0/get_blocks",
@@ -70,7 +72,9 @@ def test_requests_of_nodes_have_these_names() -> None:
         "/aw/rr/1.0.0/prepare_writer",
         "/aw/rr/1.0.0/take_writer",
         "/aw/rr/1.0.0/lease_changed",
-        "/aw/rr/1.0.0/direct",
+        "/aw/rr/1.0.0/get_providers",
+        "/aw/rr/1.0.0/get_values",
+        "/aw/rr/1.0.0/put_value",
     ]
 
 

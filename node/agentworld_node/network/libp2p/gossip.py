@@ -8,11 +8,12 @@ for a message ten thousand times.
 
 from __future__ import annotations
 
+import functools
 import logging
 import random
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 
 import trio
 from google.protobuf.message import DecodeError
@@ -25,7 +26,8 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.pubsub.pubsub import Pubsub
 from libp2p.pubsub.rpc_queue import RpcQueue
 
-from agentworld_node.network.libp2p.envelopes import Envelopes, MalformedRpc, author_of, peer_id_text
+from agentworld_node.network.envelopes import RecentIds, span_at, with_length
+from agentworld_node.network.frames import FrameError
 from agentworld_node.network.libp2p.swarm import bare_stream
 from agentworld_node.network.serving import Counters
 
@@ -40,8 +42,8 @@ _CONTROL_ENTRIES = 512  # in one RPC, and message ids in one IHAVE
 _WANTED = 64  # messages that one IWANT gets
 _TELL_SECONDS = (0.25, 0.5)  # a peer gets a message from its author sooner than it hears of it from others
 
-Deliver = Callable[[str, str, bytes, Callable[[], None]], None]
-"""Takes the topic, author and payload of a message, and what relays it to other peers."""
+Deliver = Callable[[bytes, str], Awaitable[None]]
+"""Takes a message, unchecked, and the peer that has given it."""
 Abort = Callable[[IMuxedConn], object]
 
 
@@ -139,7 +141,7 @@ class LeanGossip(GossipSub):
         control = rpc.control
         entries = len(control.ihave) + len(control.iwant) + len(control.graft) + len(control.prune)
         if entries > _CONTROL_ENTRIES:
-            raise MalformedRpc("too many control entries")
+            raise FrameError("too many control entries")
         for ihave in control.ihave:
             if ihave.topicID in self.mesh and len(ihave.messageIDs) <= _CONTROL_ENTRIES:
                 self._relay.has(sender_peer_id, ihave.messageIDs)
@@ -183,7 +185,7 @@ class GuardedPubsub(Pubsub):
         host: IHost,
         router: LeanGossip,
         *,
-        envelopes: Envelopes,
+        seen: RecentIds,
         counters: Counters,
         deliver: Deliver,
         abort: Abort,
@@ -191,8 +193,7 @@ class GuardedPubsub(Pubsub):
         super().__init__(host, router, strict_signing=True)
         # The stock cache sweeps in a thread of its own and has no bound.
         self.seen_messages.stop()
-        self.seen_messages = envelopes.seen  # type: ignore[assignment]
-        self._envelopes = envelopes
+        self.seen_messages = seen  # type: ignore[assignment]
         self._counters = counters
         self._deliver = deliver
         self._abort = abort
@@ -224,7 +225,7 @@ class GuardedPubsub(Pubsub):
         try:
             await self._read(stream)
         except Exception as error:  # noqa: BLE001 - libp2p has no common base for the ways in which a stream breaks
-            if isinstance(error, MalformedRpc):
+            if isinstance(error, FrameError):
                 self._counters.add("malformed")
             logger.debug("gossip from %s ended: %r", stream.muxed_conn.peer_id, error)
         self._abort(stream.muxed_conn)
@@ -236,7 +237,7 @@ class GuardedPubsub(Pubsub):
         while data := await bare.read(_READ_BYTES):
             buffer += data
             position = 0
-            while (frame := _frame_at(buffer, position)) is not None:
+            while (frame := span_at(buffer, position, most=RPC_BYTES)) is not None:
                 start, position = frame
                 await self._take(forwarder, bytes(memoryview(buffer)[start:position]))
             del buffer[:position]
@@ -246,9 +247,9 @@ class GuardedPubsub(Pubsub):
         try:
             rpc.ParseFromString(data)
         except DecodeError as error:
-            raise MalformedRpc(str(error)) from error
+            raise FrameError(str(error)) from error
         if len(rpc.subscriptions) > self.max_subscriptions_per_peer:
-            raise MalformedRpc(f"{len(rpc.subscriptions)} subscriptions")
+            raise FrameError(f"{len(rpc.subscriptions)} subscriptions")
         for message in rpc.publish:
             await self.push_msg(forwarder, message)
         for subscription in rpc.subscriptions:
@@ -257,17 +258,8 @@ class GuardedPubsub(Pubsub):
             await self.router.handle_rpc(rpc, forwarder)
 
     async def push_msg(self, msg_forwarder: ID, msg: rpc_pb2.Message) -> None:
-        if len(msg.topicIDs) == 1 and msg.topicIDs[0] not in self.topic_ids:
-            return
-        try:
-            is_new = self._envelopes.is_new(msg)
-        except MalformedRpc:
-            self._counters.add("malformed")
-            return
-        if is_new:
-            self._deliver(msg.topicIDs[0], author_of(msg), msg.data, lambda: self.router.send_on(msg_forwarder, msg))
-        else:
-            self._counters.add("duplicates")
+        if len(msg.topicIDs) != 1 or msg.topicIDs[0] in self.topic_ids:
+            await self._deliver(msg.SerializeToString(), peer_id_text(msg_forwarder.to_bytes()))
 
     async def write_msg(self, stream: INetStream, rpc_msg: rpc_pb2.RPC) -> bool:
         # Into the queue like everything else: two writers would mix the pieces of large messages.
@@ -289,34 +281,14 @@ class GuardedPubsub(Pubsub):
             self.forget_stale()
 
 
-def _frame_at(buffer: bytearray, position: int) -> tuple[int, int] | None:
-    """The start and end of the length-prefixed frame at a position, or None when it is not complete."""
-    length = shift = 0
-    for index in range(position, len(buffer)):
-        length |= (buffer[index] & 0x7F) << shift
-        if buffer[index] < 0x80:
-            if length > RPC_BYTES:
-                raise MalformedRpc(f"an RPC of {length} bytes")
-            start = index + 1
-            return (start, start + length) if start + length <= len(buffer) else None
-        shift += 7
-        if shift > 21:
-            raise MalformedRpc("a length of more than four bytes")
-    return None
-
-
 def _framed(rpc: rpc_pb2.RPC) -> bytes:
-    data = rpc.SerializeToString()
-    return _varint(len(data)) + data
+    return with_length(rpc.SerializeToString())
 
 
-def _varint(number: int) -> bytes:
-    out = bytearray()
-    while number >= 0x80:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
+@functools.lru_cache(maxsize=1024)
+def peer_id_text(peer_id: bytes) -> str:
+    """Returns the text of a peer id, which takes long to compute."""
+    return ID(peer_id).to_base58()
 
 
 # Relay policy: full message to some peers, an announcement to the others.

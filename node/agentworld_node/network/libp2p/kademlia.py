@@ -30,9 +30,11 @@ from libp2p.records.validator import NamespacedValidator, Validator
 from libp2p.utils.varint import encode_varint_prefixed
 
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_node.network.libp2p.dialer import parse_peer_id, resolve
-from agentworld_node.network.libp2p.swarm import SingleConnectionSwarm
-from agentworld_node.network.port import NumberOf, Peer, peer_at
+from agentworld_core.ids import check_peer_id
+from agentworld_node.network.dialer import resolve
+from agentworld_node.network.libp2p.swarm import SingleConnectionSwarm, tcp
+from agentworld_node.network.lookup import ADDRESSES, PROVIDERS, in_turn
+from agentworld_node.network.port import NumberOf, Peer, peer_at, split_address
 
 logger = logging.getLogger(__name__)
 
@@ -40,42 +42,9 @@ _REPLICAS = 20  # nodes that are told and asked, silent ones included
 _ASK_SECONDS = 5.0
 _DIAL_SECONDS = 2.0
 _ECHO_SECONDS = 2.0
-_PROVIDERS = 64  # that are taken from all of them
-_ADDRESSES = 2  # of a provider, from each
 _GUESTS = 8  # connections that Kademlia may add to those with listed peers
 _KEYS = 10_000
 T = TypeVar("T")
-
-
-class Libp2pDiscovery:
-    """The asyncio side, which implements the Discovery port.
-
-    ``run`` awaits what a function does with the Kademlia of the running session; without one it returns its second
-    argument.
-    """
-
-    def __init__(self, run: Callable[..., Awaitable[Any]]):
-        self.kept: dict[str, NumberOf] = {}
-        self.heard_by: int | None = None
-        self._run = run
-
-    def keep(self, key: str, number_of: NumberOf) -> None:
-        self.kept[key] = number_of
-
-    async def provide(self, key: str) -> None:
-        self.heard_by = await self._run(lambda dht: dht.provide(key), 0)
-
-    async def providers(self, key: str) -> Sequence[Peer]:
-        found: Sequence[Peer] = await self._run(lambda dht: dht.providers(key), ())
-        return found
-
-    async def put(self, key: str, value: bytes) -> None:
-        # A value that nobody takes may be an old one, and says nothing about the DHT.
-        self.heard_by = await self._run(lambda dht: dht.put(key, value), 0) or self.heard_by
-
-    async def get(self, key: str) -> Sequence[bytes]:
-        found: Sequence[bytes] = await self._run(lambda dht: dht.get(key), ())
-        return found
 
 
 class Kademlia:
@@ -92,7 +61,6 @@ class Kademlia:
             strict_validation=True,
         )
         self._own = host.get_id()
-        self._swarm = swarm
 
     def make_room(self) -> None:
         """Bounds what others can make this node remember; called often, also where it provides nothing itself."""
@@ -127,25 +95,17 @@ class Kademlia:
             await stream.close()
 
     async def providers(self, key: str) -> list[Peer]:
-        """Returns the providers that this node and those closest to the key know, without itself."""
+        """Returns the providers that this node and those closest to the key know."""
         store, name = self._dht.provider_store, provider_key(key)
-        from_afar = self._swarm.has_far_peers()  # who answers may be gone afterwards
         answers = await self._with_closest(name, lambda peer: store._get_providers_from_peer_with_closers(peer, name))
-        # Each source names one in turn, so that nobody fills the list alone.
-        in_turn = itertools.zip_longest(store.get_providers(name), *(infos for infos, _ in answers))
-        from_afar = from_afar or self._swarm.has_far_peers()
-        found: dict[str, Peer] = {}
-        for info in itertools.islice(filter(None, itertools.chain.from_iterable(in_turn)), _PROVIDERS):
-            peer_id, addresses = str(info.peer_id), _addresses(info.addrs)[:_ADDRESSES]
-            if info.peer_id != self._own and addresses:
-                try:
-                    parse_peer_id(peer_id)
-                    # One source may have a wrong address, and another the right one.
-                    known = found[peer_id].addresses if peer_id in found else ()
-                    found[peer_id] = Peer(peer_id, tuple(dict.fromkeys(known + addresses)), from_afar=from_afar)
-                except InvalidField as error:
-                    logger.debug("a provider from the DHT: %s", error)
-        return list(found.values())
+        found = []
+        for info in itertools.islice(in_turn([store.get_providers(name), *(infos for infos, _ in answers)]), PROVIDERS):
+            try:
+                if addresses := _addresses(info.addrs)[:ADDRESSES]:
+                    found.append(Peer(check_peer_id(str(info.peer_id)), addresses))
+            except InvalidField as error:
+                logger.debug("a provider from the DHT: %s", error)
+        return found
 
     async def put(self, key: str, value: bytes) -> int:
         """Gives a value to the nodes closest to the key, and returns how many have taken it.
@@ -238,8 +198,10 @@ class _DialingHost:
         with trio.fail_after(_DIAL_SECONDS):
             for address in _addresses(self._host.get_peerstore().addrs(peer_id))[:1]:
                 self._swarm.unblock_peer(peer_id)
-                for found in (await resolve(address, from_afar=self._swarm.has_far_peers()))[:1]:
-                    await self._swarm.dial_addr(found, peer_id)
+                host, port = split_address(address)
+                found = resolve(host, from_afar=self._swarm.has_far_peers())
+                for ip in (await trio.to_thread.run_sync(found.result, abandon_on_cancel=True))[:1]:
+                    await self._swarm.dial_addr(tcp(ip, port), peer_id)
 
 
 def provider_key(key: str) -> bytes:

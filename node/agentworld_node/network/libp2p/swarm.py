@@ -7,6 +7,7 @@ first, dead or alive; closing a connection whose peer is frozen blocks on the la
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import logging
 import socket
@@ -18,9 +19,9 @@ from typing import Any, cast
 import trio
 from libp2p.abc import IMuxedConn, IMuxedStream, INetConn, INetStream, IRawConnection, ISecureConn
 from libp2p.crypto.ed25519 import create_new_key_pair
-from libp2p.crypto.keys import KeyPair
 from libp2p.crypto.x25519 import create_new_key_pair as create_new_x25519_key_pair
 from libp2p.custom_types import StreamHandlerFn, TProtocol
+from libp2p.io.trio import TrioTCPStream
 from libp2p.network.auto_connector import AutoConnector
 from libp2p.network.config import ConnectionConfig, RetryConfig
 from libp2p.network.connection.swarm_connection import SwarmConn
@@ -36,7 +37,10 @@ from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX_ID
 from libp2p.stream_muxer.yamux.yamux import Yamux
 from libp2p.transport.tcp.tcp import TCP
 from libp2p.transport.upgrader import TransportUpgrader
+from multiaddr import Multiaddr  # type: ignore[import-untyped]
 
+from agentworld_core.ids import PEER_PREFIX
+from agentworld_node.network.dialer import first_stays, is_local
 from agentworld_node.network.serving import Counters
 
 logger = logging.getLogger(__name__)
@@ -44,20 +48,13 @@ logger = logging.getLogger(__name__)
 # libp2p reports what peers do wrong as errors of ours; what matters of it is in the counters.
 logging.getLogger("libp2p").setLevel(logging.CRITICAL)
 
-# Two connections made within this time are the two ends dialling at once; later, the older one has lost its peer.
-_SIMULTANEOUS_SECONDS = 3.0
 _CLOSE_SECONDS = 4.0
 # Yamux takes any number of streams, and each may hold a window of bytes that nobody reads. Nodes need some ten.
 _MOST_STREAMS = 256
 
-ANYBODY = ID(bytes.fromhex("002408011220") + bytes(32))
+ANYBODY = ID(PEER_PREFIX + bytes(32))
 """The id to dial for whoever answers; no key has it."""
 
-_TLS = b"\x16"
-_FIRST_BYTE_SECONDS = 5.0
-
-TakeTls = Callable[[socket.socket], None]
-"""Takes over a connection to the port that does not begin as libp2p does, but as TLS."""
 Changed = Callable[[INetConn, bool], None]
 """Is called for each connection that opens (True) or closes (False)."""
 
@@ -101,11 +98,7 @@ class _Peerstore(PeerStore):
 
 
 class SingleConnectionSwarm(Swarm):
-    """Holds at most one connection per peer.
-
-    When the two ends dial each other at the same time, the connection dialled by the smaller peer id stays, on both
-    ends. Any other second connection replaces the first, because a peer dials only when it has none.
-    """
+    """Holds at most one connection per peer."""
 
     def __init__(
         self,
@@ -115,7 +108,6 @@ class SingleConnectionSwarm(Swarm):
         upgrader: TransportUpgrader,
         counters: Counters,
         changed: Changed,
-        take_tls: TakeTls,
     ):
         config = ConnectionConfig(min_connections=0, low_watermark=0, inbound_upgrade_timeout=5.0)
         retry = RetryConfig(max_retries=0)
@@ -123,7 +115,6 @@ class SingleConnectionSwarm(Swarm):
         self.auto_connector = _NoAutoConnector(self)
         self._counters = counters
         self._changed = changed
-        self._take_tls = take_tls
         self._gates: dict[ID, trio.Lock] = {}
         self._opened_at: dict[ID, float] = {}
         self._gone: dict[INetConn, trio.Event] = {}
@@ -148,11 +139,13 @@ class SingleConnectionSwarm(Swarm):
                 self._gates.pop(peer_id, None)
 
     def _stays(self, existing: INetConn, peer_id: ID, *, newcomer: str) -> bool:
-        existing_is_ours = getattr(existing, "direction", None) == Direction.OUTBOUND
-        if existing.is_closed or existing_is_ours == (newcomer == "outbound"):
-            return False
-        young = trio.current_time() - self._opened_at.get(peer_id, 0.0) < _SIMULTANEOUS_SECONDS
-        return young and existing_is_ours == (str(self.self_id) < str(peer_id))
+        return not existing.is_closed and first_stays(
+            str(self.self_id),
+            str(peer_id),
+            age=trio.current_time() - self._opened_at.get(peer_id, 0.0),
+            first_is_ours=getattr(existing, "direction", None) == Direction.OUTBOUND,
+            second_is_ours=newcomer == "outbound",
+        )
 
     def abort(self, connection: INetConn) -> trio.Event:
         """Closes a connection, socket first, so that nothing waits for a peer that does not read.
@@ -221,13 +214,13 @@ class SingleConnectionSwarm(Swarm):
         if conn in self._gone:
             self._gone[conn].set()
 
+    async def accept(self, connection: socket.socket) -> None:
+        """Serves a connection that somebody else has accepted, until it ends."""
+        with connection, contextlib.suppress(OSError):  # which says that the peer has gone already
+            stream = TrioTCPStream(trio.SocketStream(trio.socket.from_stdlib_socket(connection)))
+            await self._handle_inbound_connection(stream, tcp(*connection.getsockname()[:2]))
+
     async def upgrade_inbound_raw_conn(self, raw_conn: IRawConnection, maddr: Any) -> IMuxedConn:
-        own = cast("Any", raw_conn).stream.stream.socket  # trio's
-        with trio.fail_after(_FIRST_BYTE_SECONDS):
-            first = await own.recv(1, socket.MSG_PEEK)
-        if first == _TLS:
-            self._take_tls(socket.socket(fileno=own.detach()))
-            raise SwarmException("the connection is not one of libp2p")
         muxed_conn = await super().upgrade_inbound_raw_conn(raw_conn, maddr)
         if isinstance(muxed_conn, Yamux):
             # The caller would hold the inbound slot until the swarm stops. By raising when the connection has ended
@@ -252,8 +245,9 @@ class SingleConnectionSwarm(Swarm):
         super().set_stream_handler(guarded)
 
 
-def make_swarm(key_pair: KeyPair, *, counters: Counters, changed: Changed, take_tls: TakeTls) -> SingleConnectionSwarm:
+def make_swarm(seed: bytes, *, counters: Counters, changed: Changed) -> SingleConnectionSwarm:
     """Builds a swarm that speaks TCP, noise and yamux and nothing else, and dials no peer by itself."""
+    key_pair = create_new_key_pair(seed)
     peer_id = ID.from_pubkey(key_pair.public_key)
     peerstore = _Peerstore()
     peerstore.add_key_pair(peer_id, key_pair)
@@ -262,21 +256,16 @@ def make_swarm(key_pair: KeyPair, *, counters: Counters, changed: Changed, take_
         secure_transports_by_protocol={NOISE_ID: noise},
         muxer_transports_by_protocol={TProtocol(YAMUX_ID): Yamux},
     )
-    return SingleConnectionSwarm(
-        peer_id, peerstore=peerstore, upgrader=upgrader, counters=counters, changed=changed, take_tls=take_tls
-    )
+    return SingleConnectionSwarm(peer_id, peerstore=peerstore, upgrader=upgrader, counters=counters, changed=changed)
 
 
-def is_local(host: str) -> bool:
-    """True for an IP address that leads elsewhere on each machine or link, or nowhere."""
-    address = ipaddress.ip_address(host)
-    address = getattr(address, "ipv4_mapped", None) or address
-    return address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
-
-
-def key_pair_of(seed: bytes) -> KeyPair:
-    """The Ed25519 key pair of a 32-byte seed."""
-    return create_new_key_pair(seed)
+def tcp(host: str, port: int) -> Multiaddr:
+    """The multiaddress of a TCP port; the host is an IP address or, for announcements, a DNS name."""
+    try:
+        family = f"ip{ipaddress.ip_address(host).version}"
+    except ValueError:
+        family = "dns"
+    return Multiaddr(f"/{family}/{host}/tcp/{port}")
 
 
 def bare_stream(stream: INetStream) -> INetStream | IMuxedStream:

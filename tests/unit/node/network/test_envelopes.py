@@ -1,26 +1,50 @@
-"""Messages of gossipsub count only as what their author has said."""
+"""Envelopes count only as what their author has said, and are the messages of gossipsub."""
 
 from __future__ import annotations
 
 import pytest
+from libp2p.pubsub.pb import rpc_pb2
+from libp2p.pubsub.validators import signature_validator
 
-from agentworld_node.network.libp2p.envelopes import ENVELOPE_BYTES, Envelopes, MalformedRpc
+from agentworld_core.ids import peer_id_of
+from agentworld_core.signing import Ed25519Signer
+from agentworld_node.network.envelopes import ENVELOPE_BYTES, Envelope, Envelopes
+from agentworld_node.network.frames import FrameError
 from agentworld_node.network.libp2p.gossip import RPC_BYTES
 from agentworld_node.network.port import Limits
 
 TOPIC = "aw.w.action"
+AUTHOR = peer_id_of(Ed25519Signer(bytes(32)).public_key)
 
 
-def test_a_message_without_author_is_not_taken_for_one_of_nobody() -> None:
-    message = Envelopes(bytes(32)).make(TOPIC, b"said by nobody")
-    message.from_id = b""
-    message.ClearField("signature")
-    with pytest.raises(MalformedRpc):
-        Envelopes(bytes([1] * 32)).is_new(message)
+def envelopes(seed: int) -> Envelopes:
+    return Envelopes(Ed25519Signer(bytes([seed] * 32)), payload_bytes=Limits().publish_bytes)
 
 
-def test_the_largest_message_fits_with_its_envelope_into_what_a_peer_takes() -> None:
-    limits = Limits()
-    message = Envelopes(bytes(32)).make("t" * 256, bytes(limits.publish_bytes))
-    assert message.ByteSize() <= limits.publish_bytes + ENVELOPE_BYTES
-    assert limits.publish_bytes + ENVELOPE_BYTES + 16 <= RPC_BYTES
+@pytest.mark.parametrize("size", [0, 127, 128, 70_000])
+def test_libp2p_reads_the_same_and_each_counts_once(size: int) -> None:
+    author, reader = envelopes(0), envelopes(1)
+    data = author.make(TOPIC, bytes(size))
+    message = rpc_pb2.Message.FromString(data)
+    assert (message.data, message.topicIDs, message.SerializeToString()) == (bytes(size), [TOPIC], data)
+    assert signature_validator(message)
+    assert reader.open(data) == Envelope(AUTHOR, TOPIC, bytes(size))
+    assert reader.open(data) is author.open(data) is None
+
+
+@pytest.mark.parametrize("field", ["from_id", "data", "seqno", "topicIDs", "signature"])
+def test_a_message_that_lacks_something_is_refused_and_does_not_stand_in_the_way_of_the_true_one(field: str) -> None:
+    data, reader = envelopes(0).make(TOPIC, b"said"), envelopes(1)
+    message = rpc_pb2.Message.FromString(data)
+    message.ClearField(field)
+    with pytest.raises(FrameError):
+        reader.open(message.SerializeToString())
+    assert reader.open(data) is not None
+
+
+def test_the_largest_message_fits_with_its_envelope_into_what_a_peer_takes_and_no_larger_one_is_passed_on() -> None:
+    most = Limits().publish_bytes
+    assert envelopes(1).open(envelopes(0).make("t" * 256, bytes(most))) is not None
+    assert most + ENVELOPE_BYTES + 16 <= RPC_BYTES
+    with pytest.raises(FrameError):
+        envelopes(1).open(envelopes(0).make(TOPIC, bytes(most + ENVELOPE_BYTES)), giver=AUTHOR)

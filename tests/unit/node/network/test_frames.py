@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agentworld_node.network.libp2p.frames import (
+from agentworld_node.network.frames import (
     PIECE,
     FrameError,
     FrameReader,

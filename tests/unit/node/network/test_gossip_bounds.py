@@ -1,16 +1,14 @@
-"""The bounded helpers behind gossip, and the outbox."""
+"""The bounded helpers behind gossip."""
 
 import time
 
 import pytest
 from libp2p.peer.id import ID
-from libp2p.pubsub.pb import rpc_pb2
 
+from agentworld_node.network.envelopes import RecentIds, span_at, with_length
+from agentworld_node.network.frames import FrameError
 from agentworld_node.network.libp2p import gossip
-from agentworld_node.network.libp2p.channels import Outbox
-from agentworld_node.network.libp2p.envelopes import MalformedRpc, RecentIds
 from agentworld_node.network.libp2p.gossip import LeanGossip
-from agentworld_node.network.port import Limits
 from agentworld_node.network.serving import Counters
 
 
@@ -24,8 +22,8 @@ class Clock:
 def test_recent_ids_are_kept_for_their_time_and_forgotten_after_twice_that() -> None:
     clock = Clock()
     ids = RecentIds(seconds=10, limit=1000, clock=clock)
-    assert ids.add(b"a")
-    assert not ids.add(b"a")
+    assert not ids.has(b"a")
+    ids.add(b"a")
     clock.now = 11
     ids.add(b"b")
     assert ids.has(b"a")
@@ -60,7 +58,7 @@ def test_rpc_frames_are_cut_out_of_a_buffer() -> None:
     buffer = bytearray(b"\x03abc\x00\x82\x01" + bytes(130) + b"\x05ab")
     frames = []
     position = 0
-    while (frame := gossip._frame_at(buffer, position)) is not None:
+    while (frame := span_at(buffer, position, most=gossip.RPC_BYTES)) is not None:
         frames.append(frame)
         position = frame[1]
     assert frames == [(1, 4), (5, 5), (7, 137)]
@@ -68,26 +66,11 @@ def test_rpc_frames_are_cut_out_of_a_buffer() -> None:
 
 @pytest.mark.parametrize("data", [b"\xff\xff\xff\xff\x01", b"\x80\x80\x80\x80", b"\xff\xff\xff\x7f"])
 def test_rpc_that_is_announced_too_long_is_refused_before_it_comes(data: bytes) -> None:
-    with pytest.raises(MalformedRpc):
-        gossip._frame_at(bytearray(data), 0)
+    with pytest.raises(FrameError):
+        span_at(data, 0, most=gossip.RPC_BYTES)
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 300, 2**20])
 def test_length_prefix_round_trip(number: int) -> None:
-    prefix = gossip._varint(number)
-    assert gossip._frame_at(bytearray(prefix + bytes(number)), 0) == (len(prefix), len(prefix) + number)
-
-
-def test_outbox_is_bounded_in_messages_and_bytes() -> None:
-    outbox = Outbox(Limits(queue_messages=2, queue_bytes=100))
-    long, longer, short = (rpc_pb2.Message(data=bytes(size)) for size in (60, 100, 0))
-    nobody: frozenset[str] = frozenset()
-    assert outbox.offer(long, nobody)
-    assert not outbox.offer(long, nobody)
-    assert outbox.offer(short, nobody)
-    assert not outbox.offer(short, nobody)
-    assert outbox.take() == (long, nobody)
-    assert outbox.offer(longer, nobody)
-    outbox.clear()
-    assert outbox.take() is None
-    assert outbox.offer(longer, nobody)
+    data = with_length(bytes(number))
+    assert span_at(data, 0, most=gossip.RPC_BYTES) == (len(data) - number, len(data))

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import socket
 import time
 
+from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.peer.envelope import seal_record
 from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 
-from agentworld_node.network.libp2p.dialer import tcp
-from agentworld_node.network.libp2p.swarm import key_pair_of, make_swarm
+from agentworld_node.network.libp2p.swarm import make_swarm, tcp
 from agentworld_node.network.serving import Counters
 
 HOUR_NS = 3600 * 10**9
 
 
 def test_a_peer_whose_clock_was_ahead_is_heard_at_once_and_an_old_record_is_not() -> None:
-    store = make_swarm(
-        key_pair_of(bytes(32)), counters=Counters(), changed=lambda _one, _opened: None, take_tls=socket.socket.close
-    ).peerstore
-    keys, now = key_pair_of(b"1" * 32), time.time_ns()
+    store = make_swarm(bytes(32), counters=Counters(), changed=lambda _one, _opened: None).peerstore
+    keys, now = create_new_key_pair(b"1" * 32), time.time_ns()
 
     def takes(number: int) -> bool:
         record = PeerRecord(ID.from_pubkey(keys.public_key), [tcp("127.0.0.1", 4001)], number)

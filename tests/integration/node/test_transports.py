@@ -1,4 +1,4 @@
-"""Validators decide together, also where some have no direct streams or not all are connected."""
+"""Validators decide together, also where some speak libp2p alone or not all are connected."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DIRECTLY = 'agentworld_network_total{name="published_directly"}'
 
 
 async def speak_directly(world: Cluster, *names: str) -> None:
-    """Waits until nodes publish over direct streams; they all announce their heads, also when nothing happens."""
+    """Waits until nodes publish over TLS streams alone; they all announce their heads, also when nothing happens."""
     before = {name: await world[name].metric(DIRECTLY) for name in names or world.nodes}
 
     async def look() -> bool:
@@ -32,10 +32,11 @@ async def all_have(world: Cluster, metric: str, value: float) -> bool:
 
 
 async def test_a_world_with_an_older_node_decides_and_a_killed_node_gets_its_streams_again(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path)) as world:
+    material = Material(tmp_path)
+    async with cluster(material) as world:
+        material.write_settings({"network": {"libp2p": True}})
         newer = world["v3"].command
-        older = str(Path(__file__).with_name("older_node.py"))
-        world["v3"].command = lambda: (sys.executable, older, *newer()[3:])
+        world["v3"].command = lambda: (sys.executable, "-m", "tests.integration.node.older_node", *newer()[3:])
         await world.start()
         agents, actions = registrations(20)
         for number, name in enumerate(world.nodes):
@@ -52,6 +53,7 @@ async def test_a_world_with_an_older_node_decides_and_a_killed_node_gets_its_str
         await speak_directly(world)
         await world.commit("v3", [agents[0].act("agent.move", {"to": [1, 1]})])
 
+        material.write_settings({"network": {"libp2p": False}})
         await world["v1"].kill()
         await speak_directly(world, "v0", "v2", "v3")
         await world.commit("v0", [agents[1].act("agent.move", {"to": [2, 2]})])

@@ -1,4 +1,4 @@
-"""Frames of a request stream: encoding, fragments and bounded reassembly.
+"""Frames of a stream: encoding, fragments and bounded reassembly.
 
 A frame is a 13-byte header (length of the rest, kind, request id) and a piece of a body. A body longer than one frame
 is sent in pieces, all but the last with ``MORE`` set in the kind, so that small frames may pass between the pieces of
@@ -40,10 +40,10 @@ class Kind(enum.IntEnum):
     GOSSIP = 7
     TOPICS = 8
     SIGNED = 9
-    LACKS = 10
+    NEIGHBOURS = 10
 
 
-_WITH_BODY = (Kind.REQUEST, Kind.VALUE, Kind.ERROR, Kind.GOSSIP, Kind.TOPICS, Kind.SIGNED, Kind.LACKS)
+_WITH_BODY = (Kind.REQUEST, Kind.VALUE, Kind.ERROR, Kind.GOSSIP, Kind.TOPICS, Kind.SIGNED, Kind.NEIGHBOURS)
 
 
 @dataclass(frozen=True)

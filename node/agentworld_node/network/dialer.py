@@ -1,0 +1,201 @@
+"""Dialer: keeps a connection with every listed peer, with backoff."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import logging
+import random
+import socket
+import threading
+from collections.abc import Awaitable, Callable, Container, Coroutine, Sequence
+from concurrent.futures import Future
+from typing import Any
+
+from agentworld_core.errors import AgentWorldError
+from agentworld_node.network.port import Peer, split_address
+from agentworld_node.network.serving import Counters
+
+logger = logging.getLogger(__name__)
+
+_FIRST_DELAY = 0.2
+_MOST_DELAY = 5.0
+_STABLE_SECONDS = 5.0  # a connection that lasted this long ends the waiting for earlier failures
+_HEAD_START = 0.5  # the larger peer id lets the smaller dial first, so that they seldom dial each other at once
+_RESOLVE_SECONDS = 5.0
+_DIAL_SECONDS = 8.0
+_MOST_ADDRESSES = 4
+_SIMULTANEOUS_SECONDS = 3.0
+
+Dial = Callable[[str, int, str], Awaitable[str]]
+"""Connects with the peer of an id, or with anybody for none, at an IP address and port; returns who has answered."""
+
+
+class _Target:
+    def __init__(self, peer: Peer):
+        self.peer = peer
+        self.peer_id = peer.peer_id  # where anybody will do, who has answered last
+        self.unresolved = ""  # the host that no name server could say anything about at the last try
+        self.changed = asyncio.Event()
+        self.task: asyncio.Task[None]
+
+    async def pause(self, seconds: float | None) -> None:
+        """Waits, but no longer than until something about the target changes."""
+        self.changed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.changed.wait()
+
+
+class Dialer:
+    """One task for each listed peer; ``set_peers`` brings the list, and ``changed`` each connection that comes or goes.
+
+    ``connected`` are the peers that need no dial. Who is ``reached`` in another way is dialled without being counted.
+    """
+
+    def __init__(
+        self,
+        own: str,
+        dial: Dial,
+        *,
+        connected: Container[str],
+        reached: Callable[[], Container[str]],
+        counters: Counters,
+    ):
+        self._own = own
+        self._dial = dial
+        self._connected = connected
+        self._reached = reached
+        self._counters = counters
+        self._targets: dict[str, _Target] = {}
+
+    def set_peers(self, peers: Sequence[Peer]) -> None:
+        """Replaces the listed peers; new addresses of a known peer are tried at once."""
+        wanted = {peer.peer_id or " ".join(peer.addresses): peer for peer in peers}
+        for gone in [name for name in self._targets if name not in wanted]:
+            self._targets.pop(gone).task.cancel()
+        for name, peer in wanted.items():
+            known = self._targets.get(name)
+            if known is None:
+                self._targets[name] = target = _Target(peer)
+                target.task = in_background(self._keep(target), name="dial")
+            elif known.peer != peer:
+                known.peer = peer
+                known.changed.set()
+
+    async def stop(self) -> None:
+        """Dials nobody any more."""
+        tasks = [target.task for target in self._targets.values()]
+        self.set_peers(())
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def changed(self, peer_id: str) -> None:
+        """A connection with this peer has come or gone."""
+        for target in self._targets.values():
+            if target.peer_id == peer_id:
+                target.changed.set()
+
+    def unresolved(self) -> tuple[str, ...]:
+        """Returns the hosts of peers without a connection that no name server says anything about."""
+        lacking = [target for target in self._targets.values() if target.peer_id not in self._reached()]
+        return tuple(sorted({target.unresolved for target in lacking if target.unresolved}))
+
+    async def _keep(self, target: _Target) -> None:
+        head_start = _HEAD_START if target.peer_id and self._own > target.peer_id else 0.0
+        delay, now = _FIRST_DELAY, asyncio.get_running_loop().time
+        await target.pause(head_start)
+        while True:
+            if target.peer_id not in self._connected and target.peer.addresses:
+                is_missed = target.peer_id not in self._reached()
+                self._counters.add("dials", is_missed)
+                self._counters.add("dial_failures", not await self._try(target) and is_missed)
+            since = now()
+            while target.peer_id in self._connected:
+                await target.pause(None)
+            if now() - since > _STABLE_SECONDS:
+                delay = _FIRST_DELAY
+            await target.pause(delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - spreads dials
+            delay = min(2 * delay, _MOST_DELAY)
+
+    async def _try(self, target: _Target) -> bool:
+        for address in target.peer.addresses:
+            host, port = split_address(address)
+            for ip in await self._resolve(target, host):
+                try:
+                    async with asyncio.timeout(_DIAL_SECONDS):
+                        target.peer_id = await self._dial(ip, port, target.peer.peer_id)
+                except (AgentWorldError, OSError) as error:
+                    logger.debug("dialling %s at %s: %r", target.peer_id, address, error)
+                if target.peer_id in self._connected:
+                    return True
+        return False
+
+    async def _resolve(self, target: _Target, host: str) -> list[str]:
+        """Returns where to dial; an outage of the name servers is noted, and logged once."""
+        try:
+            async with asyncio.timeout(_RESOLVE_SECONDS):
+                found = await asyncio.wrap_future(resolve(host, from_afar=target.peer.from_afar))
+        except (OSError, UnicodeError) as error:
+            if isinstance(error, TimeoutError) or getattr(error, "errno", None) == socket.EAI_AGAIN:
+                if not self.unresolved():
+                    reason = getattr(error, "strerror", None) or f"no answer in {_RESOLVE_SECONDS:g} s"
+                    logger.warning("the name %s of a peer cannot be resolved: %s; see that DNS works", host, reason)
+                target.unresolved = host
+                return []
+            found = []  # they answer that there is no such name: its node does not run
+        target.unresolved = ""
+        return found
+
+
+def in_background(work: Coroutine[Any, Any, None], *, name: str) -> asyncio.Task[None]:
+    """Starts a task that nobody waits for; should it fail, that is logged."""
+
+    def ended(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and task.exception() is not None:
+            logger.error("the network's task %s has failed", name, exc_info=task.exception())
+
+    task = asyncio.create_task(work, name=name)
+    task.add_done_callback(ended)
+    return task
+
+
+def resolve(host: str, *, from_afar: bool = False) -> Future[list[str]]:
+    """Returns the IP addresses of a host, but for local ones where it is named ``from_afar``.
+
+    A name is looked up in a thread of its own: one that hangs must not take a place from those that write to the disk.
+    """
+    found: Future[list[str]] = Future()
+    found.set_running_or_notify_cancel()
+
+    def look_up() -> None:
+        try:
+            ips = dict.fromkeys(str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+        except (OSError, UnicodeError) as error:
+            found.set_exception(error)
+        else:
+            found.set_result([ip for ip in ips if not (from_afar and is_local(ip))][:_MOST_ADDRESSES])
+
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        threading.Thread(target=look_up, name="resolve", daemon=True).start()
+    else:
+        look_up()
+    return found
+
+
+def is_local(host: str) -> bool:
+    """True for an IP address that leads elsewhere on each machine or link, or nowhere."""
+    address = ipaddress.ip_address(host)
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
+
+
+def first_stays(own: str, other: str, *, age: float, first_is_ours: bool, second_is_ours: bool) -> bool:
+    """True when the first of two connections with a peer stays, and not the second.
+
+    When the two ends dial each other at the same time, the one that the smaller peer id has dialled stays, on both
+    ends. Any other second connection replaces the first, because a peer dials only when it has none.
+    """
+    return first_is_ours != second_is_ours and age < _SIMULTANEOUS_SECONDS and first_is_ours == (own < other)

@@ -1,0 +1,140 @@
+"""Envelopes of gossip: messages that others may pass on, signed by their author, with an id so that each counts once.
+
+They are written as gossipsub has them, in protobuf, so that TLS streams and libp2p carry the same ones.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import time
+from collections.abc import Callable
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.ids import PEER_PREFIX, peer_id_of
+from agentworld_core.signing import Ed25519Signer, verify_bytes
+from agentworld_node.network.frames import FrameError
+
+ENVELOPE_BYTES = 4096
+"""The most that a message has beside its payload: author, number, topic, key and signature."""
+_SEEN_SECONDS = 120.0
+_SEEN_IDS = 200_000
+_SIGNED = b"libp2p-pubsub:"
+_AUTHOR, _PAYLOAD, _NUMBER, _TOPIC, _SIGNATURE, _KEY = _FIELDS = range(1, 7)
+_peer_id_of = functools.lru_cache(maxsize=1024)(peer_id_of)  # which takes long to compute
+
+
+@dataclass(frozen=True)
+class Envelope:
+    """What a peer has said on a topic."""
+
+    author: str
+    topic: str
+    payload: bytes
+
+
+class RecentIds:
+    """Remembers message ids for at least ``seconds``, and no more than twice ``limit`` of them."""
+
+    def __init__(self, *, seconds: float, limit: int, clock: Callable[[], float]):
+        self._seconds = seconds
+        self._limit = limit
+        self._clock = clock
+        self._turned = clock()
+        self._young: set[bytes] = set()
+        self._old: set[bytes] = set()
+
+    def has(self, key: bytes) -> bool:
+        """True when the id was added not long ago; may be asked from any thread."""
+        return key in self._young or key in self._old
+
+    def add(self, key: bytes) -> None:
+        """Remembers the id."""
+        now = self._clock()
+        if now - self._turned > self._seconds or len(self._young) >= self._limit:
+            self._old, self._young, self._turned = self._young, set(), now
+        self._young.add(key)
+
+
+class Envelopes:
+    """Makes the envelopes of this node, and opens those of others that have not come before."""
+
+    def __init__(self, identity: Ed25519Signer, *, payload_bytes: int):
+        self.seen = RecentIds(seconds=_SEEN_SECONDS, limit=_SEEN_IDS, clock=time.monotonic)
+        self._identity = identity
+        self._own = PEER_PREFIX + identity.public_key
+        self._payload_bytes = payload_bytes
+        # A restarted node must not repeat sequence numbers: peers remember them.
+        self._numbers = itertools.count(time.time_ns())
+
+    def make(self, topic: str, payload: bytes) -> bytes:
+        """Returns a signed message."""
+        number = next(self._numbers).to_bytes(8, "big")
+        said = _encode({_AUTHOR: self._own, _PAYLOAD: payload, _NUMBER: number, _TOPIC: topic.encode()})
+        return said + _encode({_SIGNATURE: self._identity.sign(_SIGNED + said), _KEY: self._own[2:]})
+
+    def open(self, data: bytes, *, giver: str = "") -> Envelope | None:
+        """Returns what a message says, None when it has come before; raises FrameError unless its author has said it.
+
+        Of a ``giver`` who has proven to be the author no signature is needed.
+        """
+        # Whoever passed on more than a stream takes would lose all its connections.
+        if len(data) > self._payload_bytes + ENVELOPE_BYTES:
+            raise FrameError(f"a message of {len(data)} bytes")
+        fields = _decode(data)
+        author, number, signature = fields.get(_AUTHOR, b""), fields.get(_NUMBER, b""), fields.pop(_SIGNATURE, b"")
+        key = author[len(PEER_PREFIX) :]
+        is_named = author.startswith(PEER_PREFIX) and len(key) == 32 and fields.pop(_KEY, author[2:]) == author[2:]
+        if not is_named or _TOPIC not in fields or len(number) > 16:
+            raise FrameError("a message without author, number or topic")
+        # What comes back in our own name was said before a restart.
+        if self.seen.has(author + number) or author == self._own:
+            return None
+        if _peer_id_of(key) != giver and not verify_bytes(key, signature, _SIGNED + _encode(fields)):
+            raise FrameError("a message that its author has not signed")
+        try:
+            topic = fields[_TOPIC].decode()
+        except UnicodeDecodeError:
+            raise FrameError("a topic that is not text") from None
+        self.seen.add(author + number)
+        return Envelope(_peer_id_of(key), topic, fields.get(_PAYLOAD, b""))
+
+
+def _encode(fields: dict[int, bytes]) -> bytes:
+    return b"".join(bytes([number << 3 | 2]) + with_length(fields[number]) for number in sorted(fields))
+
+
+def _decode(data: bytes) -> dict[int, bytes]:
+    """Returns the fields of a message by their numbers; it has each at most once, and no others."""
+    fields: dict[int, bytes] = {}
+    end = 0
+    while end < len(data):
+        number, kind = divmod(data[end], 8)
+        span = span_at(data, end + 1, most=len(data))
+        if span is None or kind != 2 or number not in _FIELDS or number in fields:
+            raise FrameError("a message that does not parse")
+        start, end = span
+        fields[number] = data[start:end]
+    return fields
+
+
+def with_length(data: bytes) -> bytes:
+    """Returns bytes behind their length, as a varint."""
+    length, out = len(data), bytearray()
+    while length >= 0x80:
+        out.append(length & 0x7F | 0x80)
+        length >>= 7
+    return bytes([*out, length]) + data
+
+
+def span_at(data: bytes | bytearray, position: int, *, most: int) -> tuple[int, int] | None:
+    """Returns start and end of the bytes whose length stands at a position, None when they are not all there."""
+    length = 0
+    for count, byte in enumerate(data[position : position + 4]):
+        length |= (byte & 0x7F) << 7 * count
+        if length > most or (count == 3 and byte >= 0x80):
+            raise FrameError(f"a length of more than {most} bytes")
+        if byte < 0x80:
+            start = position + count + 1
+            return (start, start + length) if start + length <= len(data) else None
+    return None

@@ -1,0 +1,184 @@
+"""Discovery by asking around: a node asks its peers, and each of these asks its own.
+
+A node keeps what it provides itself, and values that prove themselves. So nobody can fill its memory, and who is away
+is named by nobody. The validators of a world are all connected, so whoever reaches one of them finds all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import logging
+import random
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.ids import check_peer_id, protocol
+from agentworld_node.network.frames import FrameError, parse_request, request_body
+from agentworld_node.network.port import NumberOf, Peer
+
+if TYPE_CHECKING:
+    from agentworld_node.network.tls import TlsNetwork
+
+logger = logging.getLogger(__name__)
+
+GET_PROVIDERS = protocol("get_providers")
+GET_VALUES = protocol("get_values")
+PUT_VALUE = protocol("put_value")
+PROVIDERS = 64
+"""The most that are taken from all peers together."""
+ADDRESSES = 2
+"""The most of a provider that are taken from one peer."""
+_ASKED = 20  # peers that are told and asked
+_ASK_SECONDS = 5.0
+_ANSWER_BYTES = 2 * 1024 * 1024
+_ON_BEHALF = 4  # questions that this node asks for others at once: its own requests need their places
+_PROVIDED_SECONDS = 48 * 3600.0
+_FURTHER = b"\1"
+T = TypeVar("T")
+
+
+class Lookup:
+    """Implements the Discovery port. It also tells and asks the DHT while its network has libp2p as a guest."""
+
+    def __init__(self, network: TlsNetwork):
+        self.heard_by: int | None = None
+        self.kept: dict[str, NumberOf] = {}
+        self._network = network
+        self._provided: dict[str, float] = {}  # when it was said last, the oldest first
+        self._values: dict[str, tuple[int, bytes]] = {}
+        self._on_behalf = 0
+        network.serve(PUT_VALUE, self._serve_put)
+        for name in (GET_PROVIDERS, GET_VALUES):
+            network.serve(name, functools.partial(self._serve_get, name))
+
+    def keep(self, key: str, number_of: NumberOf) -> None:
+        self.kept[key] = number_of
+
+    async def provide(self, key: str) -> None:
+        now = time.monotonic()
+        self._provided.pop(key, None)
+        self._provided[key] = now
+        while now - self._provided[oldest := next(iter(self._provided))] > _PROVIDED_SECONDS:
+            del self._provided[oldest]
+        guest = self._network.guest
+        told = 0 if guest is None else await guest.provide(key)
+        self.heard_by = max(told, len(self._network.streams))
+
+    async def providers(self, key: str) -> Sequence[Peer]:
+        guest = self._network.guest
+        from_afar = self._network.has_far_peers()  # who answers may be gone afterwards
+        named, in_dht = await asyncio.gather(
+            self._ask_around(GET_PROVIDERS, key), guest.providers(key) if guest else _none()
+        )
+        from_afar = from_afar or self._network.has_far_peers()
+        found: dict[str, tuple[str, ...]] = {}
+        for peer in itertools.islice(in_turn([filter(None, map(provider_of, named)), in_dht]), PROVIDERS):
+            if peer.peer_id != self._network.peer_id:
+                # One source may have a wrong address, and another the right one.
+                found[peer.peer_id] = tuple(dict.fromkeys(found.get(peer.peer_id, ()) + peer.addresses))
+        return [Peer(peer_id, addresses, from_afar=from_afar) for peer_id, addresses in found.items()]
+
+    async def put(self, key: str, value: bytes) -> None:
+        with contextlib.suppress(AgentWorldError):  # it is kept here too, if this is a key that the node keeps
+            self._keep(key, value)
+        guest = self._network.guest
+        taken = len(await self._ask_all(PUT_VALUE, request_body(key, value), seconds=_ASK_SECONDS))
+        # A value that nobody takes may be an old one, and says nothing about the network.
+        self.heard_by = max(taken, 0 if guest is None else await guest.put(key, value)) or self.heard_by
+
+    async def get(self, key: str) -> Sequence[bytes]:
+        guest = self._network.guest
+        asked, in_dht = await asyncio.gather(self._ask_around(GET_VALUES, key), guest.get(key) if guest else _none())
+        return list(dict.fromkeys([*self._own(GET_VALUES, key), *asked, *in_dht]))
+
+    def _keep(self, key: str, value: bytes) -> None:
+        if key not in self.kept:
+            raise InvalidField("is not kept here", field="key", value=key)
+        number = self.kept[key](value)
+        if key not in self._values or number >= self._values[key][0]:
+            self._values[key] = number, value
+
+    def _own(self, name: str, key: str) -> list[bytes]:
+        if name == GET_VALUES:
+            return [self._values[key][1]] if key in self._values else []
+        addresses = self._network.addresses()[:ADDRESSES]
+        return [" ".join((self._network.peer_id, *addresses)).encode()] if addresses and key in self._provided else []
+
+    async def _serve_put(self, _peer_id: str, payload: bytes) -> bytes:
+        self._keep(*_parse(payload))
+        return b""
+
+    async def _serve_get(self, name: str, peer_id: str, payload: bytes) -> bytes:
+        key, further = _parse(payload)
+        found = self._own(name, key)
+        # A value that this node keeps is as new as those of its peers.
+        if further == _FURTHER and self._on_behalf < _ON_BEHALF and not (found and name == GET_VALUES):
+            self._on_behalf += 1
+            try:
+                found += await self._ask_around(name, key, asker=peer_id)
+            finally:
+                self._on_behalf -= 1
+        sizes = itertools.accumulate(len(one) + 8 for one in found)
+        return encode_value([one for one, size in zip(found, sizes, strict=True) if size < _ANSWER_BYTES][:PROVIDERS])
+
+    async def _ask_around(self, name: str, key: str, *, asker: str = "") -> list[bytes]:
+        """Returns what peers name. For an ``asker`` they ask no further, and have half the time."""
+        question = request_body(key, b"" if asker else _FURTHER)
+        answers = await self._ask_all(name, question, seconds=_ASK_SECONDS / (2 if asker else 1), but=asker)
+        return list(dict.fromkeys(in_turn(map(items_of, answers))))
+
+    async def _ask_all(self, name: str, payload: bytes, *, seconds: float, but: str = "") -> list[bytes]:
+        """Asks peers all at once, the known ones first, and returns the answers that came in time."""
+
+        async def ask(peer_id: str) -> bytes | None:
+            try:
+                return await self._network.request(peer_id, name, payload, timeout=seconds)
+            except AgentWorldError as error:
+                logger.debug("asking %s for %s: %s", peer_id, name, error)
+                return None
+
+        peers = [peer_id for peer_id in self._network.streams if peer_id != but]
+        peers.sort(key=lambda peer_id: (peer_id not in self._network.known, random.random()))  # noqa: S311
+        return [answer for answer in await asyncio.gather(*map(ask, peers[:_ASKED])) if answer is not None]
+
+
+async def _none() -> list[Any]:
+    return []
+
+
+def in_turn(sources: Iterable[Iterable[T]]) -> Iterator[T]:
+    """Yields one item of each source in turn, so that none fills a list alone."""
+    return filter(None, itertools.chain.from_iterable(itertools.zip_longest(*sources)))
+
+
+def _parse(payload: bytes) -> tuple[str, bytes]:
+    try:
+        return parse_request(payload)
+    except FrameError:
+        raise InvalidField("is missing, or not text", field="key") from None
+
+
+def items_of(answer: bytes) -> list[bytes]:
+    """Returns what an answer names; nothing where it does not parse, since it is a hint from anybody."""
+    try:
+        items = decode_value(answer, limit=_ANSWER_BYTES)
+    except AgentWorldError as error:
+        logger.debug("an answer of a lookup: %s", error)
+        return []
+    return [item for item in items[:PROVIDERS] if isinstance(item, bytes)] if isinstance(items, list) else []
+
+
+def provider_of(item: bytes) -> Peer | None:
+    """Returns the provider that an item names: its peer id and addresses, with spaces between them."""
+    peer_id, *addresses = item[:1024].decode("ascii", "replace").split(" ")
+    try:
+        return Peer(check_peer_id(peer_id), tuple(addresses[:ADDRESSES])) if addresses else None
+    except InvalidField as error:
+        logger.debug("a provider: %s", error)
+        return None

@@ -1,0 +1,204 @@
+"""Stream of frames with one peer, whatever carries its bytes: requests both ways, gossip, and signs of life.
+
+Requests carry numbers and overtake each other. Requests and gossip have a bounded queue each and take turns, so that
+neither a flood nor a long answer holds up the other. A peer that sends what does not parse loses the stream, and so
+does one that does not answer a ping.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Callable, Collection
+from typing import cast
+
+from agentworld_core.errors import Busy
+from agentworld_node.network.envelopes import ENVELOPE_BYTES
+from agentworld_node.network.frames import (
+    FrameError,
+    FrameReader,
+    FrameWriter,
+    Kind,
+    Message,
+    parse_request,
+    request_body,
+)
+from agentworld_node.network.port import Limits, PeerUnavailable
+from agentworld_node.network.serving import Counters, Reply, Server, reply_of
+
+logger = logging.getLogger(__name__)
+
+ASKED = frozenset((Kind.REQUEST, Kind.CANCEL, Kind.PING))
+ANSWERED = frozenset((Kind.VALUE, Kind.ERROR, Kind.PONG))
+CHECK_SECONDS = 2.0
+QUIET_SECONDS = 4.0
+"""After which a peer is pinged,"""
+SILENT_SECONDS = 8.0
+"""and after so many more it loses the stream."""
+_PROTOCOL_BYTES = 512
+_LANES = 64
+
+
+class Stream(asyncio.Protocol):
+    """A stream on which the peer may send the kinds that it ``takes``; what is sent before it has a transport waits."""
+
+    def __init__(self, peer_id: str, *, takes: Collection[Kind], server: Server, limits: Limits, counters: Counters):
+        self.peer_id = peer_id
+        self.takes = takes
+        self.is_closed = False
+        self.calls: dict[int, asyncio.Future[Reply]] = {}
+        self._server = server
+        self._limits = limits
+        self._counters = counters
+        self._transport: asyncio.Transport | None = None
+        self._reader = FrameReader(
+            message_bytes=max(limits.request_bytes + _PROTOCOL_BYTES, limits.publish_bytes + ENVELOPE_BYTES),
+            open_messages=2 * limits.requests_per_peer + _LANES,  # requests, answers and gossip
+        )
+        self._gossip = FrameWriter(queue_bytes=limits.queue_bytes)
+        self._requests = FrameWriter(queue_bytes=4 * limits.request_bytes)
+        self._serving: dict[int, tuple[int, Callable[[], None]]] = {}  # the size of each, and what gives it up
+        self._numbers = itertools.count(1)
+        self._will_flush = self._paused = False
+        self._quiet = 0.0
+        self._pinged: float | None = None
+
+    # What the network does with it.
+
+    async def ask(self, protocol: str, payload: bytes) -> Reply:
+        """Returns the peer's reply; raises Busy or PeerUnavailable. When it is cancelled, the peer is told."""
+        if self.is_closed:
+            raise PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests")
+        if len(self.calls) >= self._limits.requests_per_peer:
+            raise Busy(f"{self._limits.requests_per_peer} requests to {self.peer_id} are under way")
+        number = next(self._numbers)
+        if not self._send(Message(Kind.REQUEST, number, request_body(protocol, payload))):
+            raise Busy(f"{self.peer_id} takes requests too slowly")
+        self.calls[number] = asyncio.get_running_loop().create_future()
+        try:
+            return await self.calls[number]
+        finally:
+            if self.calls.pop(number, None) is not None:
+                self._send(Message(Kind.CANCEL, number))
+
+    def give(self, kind: Kind, body: bytes, *, lane: str) -> bool:
+        """Queues gossip behind that of the same lane; False when the peer takes it too slowly."""
+        self._flush_soon()
+        return self._gossip.put(Message(kind, next(self._numbers), body), lane)
+
+    def check(self, *, quiet_seconds: float = QUIET_SECONDS) -> None:
+        """Pings a quiet peer, and gives up a silent one; is called every CHECK_SECONDS.
+
+        It counts calls, not time: a node that was held up itself has not read what its peers have said meanwhile.
+        """
+        if self._pinged is not None and self._quiet >= self._pinged + SILENT_SECONDS:
+            self.abort(f"it was silent for {self._quiet:.0f} s")
+        elif self._pinged is None and self._quiet >= quiet_seconds:
+            self._pinged = self._quiet
+            self._send(Message(Kind.PING, next(self._numbers)))
+        self._quiet += CHECK_SECONDS
+
+    def abort(self, why: str) -> None:
+        """Ends the stream for something that its peer has done."""
+        if not self.is_closed:
+            logger.debug("the stream with %s ends: %s", self.peer_id, why)
+            self._counters.add("connections_aborted")
+            self.close()
+
+    def close(self) -> None:
+        """Ends the stream at once: what is in it is lost, and requests fail both ways."""
+        self.is_closed = True
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.abort()
+        calls, serving, self.calls, self._serving = self.calls, self._serving, {}, {}
+        for call in calls.values():
+            if not call.done():
+                call.set_exception(PeerUnavailable(f"the connection to {self.peer_id} broke, or it serves no requests"))
+        for _, give_up in serving.values():
+            give_up()
+
+    # What its transport does with it.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        if self.is_closed:
+            self.close()
+        self.flush()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self._transport = None
+        self.close()
+
+    def pause_writing(self) -> None:
+        self._paused = True
+
+    def resume_writing(self) -> None:
+        self._paused = False
+        self._flush_soon()
+
+    def data_received(self, data: bytes) -> None:
+        self._quiet, self._pinged = 0.0, None
+        try:
+            for message in self._reader.feed(data):
+                if self.is_closed:
+                    return
+                if message.kind not in self.takes:
+                    raise FrameError(f"an unexpected {message.kind.name}")
+                self.take(message)
+        except FrameError as error:
+            self._counters.add("malformed")
+            self.abort(str(error))
+
+    def take(self, message: Message) -> None:
+        """Does what a message of requests asks for; raises FrameError."""
+        kind, number = message.kind, message.number
+        if kind is Kind.REQUEST:
+            self._serve(number, *parse_request(message.body))
+        elif kind is Kind.CANCEL and number in self._serving:
+            self._serving.pop(number)[1]()
+        elif kind is Kind.PING and not self._send(Message(Kind.PONG, number)):
+            raise FrameError("pings and does not read")
+        elif kind in (Kind.VALUE, Kind.ERROR):
+            call = self.calls.pop(number, None)
+            if call is not None and not call.done():
+                call.set_result(Reply(ok=kind is Kind.VALUE, body=message.body))
+
+    def _serve(self, number: int, protocol: str, payload: bytes) -> None:
+        if number in self._serving or len(payload) > self._limits.request_bytes + _PROTOCOL_BYTES:
+            raise FrameError(f"a request of {len(payload)} bytes, or with the number of another")
+
+        def answer(reply: Reply) -> None:
+            if self._serving.pop(number, None) is None:
+                return
+            if not self._send(Message(Kind.VALUE if reply.ok else Kind.ERROR, number, reply.body)):
+                refusal = reply_of(Busy("answers are taken too slowly"))
+                if not self._send(Message(Kind.ERROR, number, refusal.body)):
+                    self.abort("it asks and does not read")
+
+        self._serving[number] = len(payload), lambda: None
+        if sum(size for size, _ in self._serving.values()) > 4 * self._limits.request_bytes:
+            self._counters.add("requests_refused")
+            answer(reply_of(Busy("as many requests as allowed are being served")))
+            return
+        give_up = self._server.dispatch(self.peer_id, protocol, payload, reply=answer)
+        if number in self._serving:  # else it was refused at once
+            self._serving[number] = len(payload), give_up
+
+    def _send(self, message: Message) -> bool:
+        self._flush_soon()
+        return self._requests.put(message)
+
+    def _flush_soon(self) -> None:
+        if not self._will_flush:
+            self._will_flush = True
+            asyncio.get_running_loop().call_soon(self.flush)  # what is said in one turn of the loop goes together
+
+    def flush(self) -> None:
+        """Writes what is queued, as far as the transport takes it."""
+        self._will_flush = False
+        while self._transport is not None and not self._paused:
+            if not (data := self._gossip.take() + self._requests.take()):
+                return
+            self._transport.write(data)

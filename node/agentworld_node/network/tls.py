@@ -1,0 +1,516 @@
+"""The Network port on TLS streams: one with each peer, for requests, gossip and lookups, all on the node's event loop.
+
+libp2p can be a guest on the same port, for peers that speak nothing else. Bans, limits and queues are those of this
+network, whichever way something comes. A peer that sends what does not parse loses the connection, and may dial again;
+a message with a wrong signature is dropped and counted, and the peer that passed it on stays.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import time
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from agentworld_client.extras import libp2p_notice
+from agentworld_client.system_errors import reason_of, remedy_of
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TooLarge
+from agentworld_core.ids import check_peer_id, peer_id_of
+from agentworld_core.planning.node_config import host_port
+from agentworld_core.signing import Ed25519Signer
+from agentworld_node.async_tools import rest
+from agentworld_node.network.dialer import Dial, Dialer, first_stays, in_background, is_local
+from agentworld_node.network.envelopes import Envelopes
+from agentworld_node.network.frames import FrameError, Kind, Message, parse_request, request_body
+from agentworld_node.network.handshake import (
+    ALPN,
+    FIRST_BYTE,
+    Handshake,
+    HandshakeError,
+    answering_context,
+    dialling_context,
+)
+from agentworld_node.network.lookup import Lookup
+from agentworld_node.network.port import (
+    GossipHandler,
+    Limits,
+    Peer,
+    PeerUnavailable,
+    RequestHandler,
+    hosts_to_listen_on,
+    listens_on_all,
+)
+from agentworld_node.network.serving import Counters, Inbox, Server
+from agentworld_node.network.stream import CHECK_SECONDS, SILENT_SECONDS, Stream
+
+if TYPE_CHECKING:
+    from agentworld_node.network.libp2p import Guest
+
+logger = logging.getLogger(__name__)
+
+_OPEN_SECONDS = 5.0
+_OPENING = 256  # connections that are not ready yet; one more takes the place of the oldest
+_OPENING_PER_HOST = 32  # so that one stranger who says nothing does not keep out all others
+_LINES_BYTES = 16 * 1024
+_MOST_NEIGHBOURS = 250
+_UNSENT_BYTES = 128 * 1024  # more of a long answer in the socket would hold up the votes behind it
+
+
+@dataclass(frozen=True)
+class NetworkConfig:
+    """Who a node is on the network and where it listens.
+
+    ``seed`` is the 32-byte Ed25519 seed of the network identity; port 0 means any free port. ``announce`` are the
+    ``host:port`` for peers to dial; it is needed when listening on all interfaces.
+    """
+
+    seed: bytes
+    listen_host: str = "127.0.0.1"
+    listen_port: int = 0
+    announce: tuple[str, ...] = ()
+
+
+class TlsStream(Stream):
+    """A stream that begins with the handshake, and is of use once the peer has told its topics.
+
+    Who has dialled ``expects`` a peer id, or the empty text for anybody.
+    """
+
+    def __init__(self, network: TlsNetwork, *, expects: str | None = None):
+        super().__init__(
+            "", takes=(Kind.TOPICS,), server=network.server, limits=network.limits, counters=network.counts
+        )
+        self.is_ours = expects is not None
+        self.host = ""
+        self.since = 0.0
+        self.topics: frozenset[str] = frozenset()
+        self.neighbours: frozenset[str] = frozenset()
+        self.settled = asyncio.Event()
+        """Set when it is of use, or never will be."""
+        self._network = network
+        self._expects = expects
+        self._handshake: Handshake
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        tls, own = transport.get_extra_info("ssl_object"), transport.get_extra_info("socket")
+        address = transport.get_extra_info("peername")
+        if self._transport is None or address is None or tls.selected_alpn_protocol() != ALPN:
+            self.close()
+            return
+        self.host = address[0]
+        self._transport.set_write_buffer_limits(_UNSENT_BYTES)
+        for name, value in (("TCP_USER_TIMEOUT", int(SILENT_SECONDS * 1000)), ("TCP_NOTSENT_LOWAT", _UNSENT_BYTES)):
+            with contextlib.suppress(AttributeError, OSError):  # not every system has them, and nothing depends on them
+                own.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        certificate = tls.getpeercert(binary_form=True) if self.is_ours else self._network.certificate
+        self._handshake = Handshake(self._network.identity, certificate=certificate, expects=self._expects)
+        self._transport.write(self._handshake.begin())
+
+    def data_received(self, data: bytes) -> None:
+        if self._transport is None:
+            return
+        if not self.peer_id:
+            try:
+                self._transport.write(self._handshake.feed(data))
+            except HandshakeError as error:
+                logger.debug("no stream with %s: %s", self.host, error)
+                self.close()
+            if not self._handshake.peer_id:
+                return
+            self.peer_id, data = self._handshake.peer_id, self._handshake.rest
+            if self._network.refuses(self.peer_id, is_ours=self.is_ours):
+                self.close()
+                return
+            if self.is_ours:  # the other end tells its own when it has taken the stream
+                self.tell(Kind.TOPICS, self._network.inbox.topics())
+        super().data_received(data)
+
+    def take(self, message: Message) -> None:
+        if message.kind is Kind.TOPICS:
+            self.topics = lines_of(message.body)
+            if not self.settled.is_set():
+                self.settled.set()
+                self.takes = frozenset(Kind)
+                self._network.opened(self)
+        elif message.kind is Kind.NEIGHBOURS:
+            self.neighbours = lines_of(message.body)
+        elif message.kind is Kind.SIGNED:
+            self._network.take_signed(message.body, giver=self.peer_id, is_proven=True)
+        elif message.kind is Kind.GOSSIP:
+            topic, payload = parse_request(message.body)
+            if len(payload) > self._limits.publish_bytes:
+                raise FrameError(f"a message of {len(payload)} bytes")
+            self._network.inbox.deliver(topic, self.peer_id, payload)
+        else:
+            super().take(message)
+
+    def tell(self, kind: Kind, names: Collection[str]) -> None:
+        """Tells the peer on which TOPICS this node wants messages, or who its NEIGHBOURS are."""
+        # The newest list counts, so none may pass another, and none be lost.
+        if not self.give(kind, "\n".join(sorted(names)).encode(), lane=kind.name):
+            self.abort("it does not read")
+
+    def close(self) -> None:
+        super().close()
+        self.settled.set()
+        self._network.closed(self)
+
+
+def lines_of(body: bytes) -> frozenset[str]:
+    """Returns the names in a list of topics or neighbours; raises FrameError."""
+    if len(body) > _LINES_BYTES:
+        raise FrameError(f"{len(body)} bytes of names")
+    return frozenset(body.decode("utf-8", "replace").split("\n")) - {""}
+
+
+class TlsNetwork:
+    """A node on the network; implements the Network port. It has libp2p as a guest while ``libp2p`` says so."""
+
+    def __init__(self, config: NetworkConfig, *, limits: Limits | None = None, libp2p: Callable[[], bool] = bool):
+        if len(config.seed) != 32:
+            raise InvalidField("a network identity is a seed of 32 bytes", field="seed")
+        self.config = config
+        self.identity = Ed25519Signer(config.seed)
+        self.peer_id = peer_id_of(self.identity.public_key)
+        self.port = config.listen_port
+        self.limits = limits or Limits()
+        self.counts = Counters()
+        self.inbox = Inbox(limits=self.limits, counters=self.counts)
+        self.server = Server(limits=self.limits, counters=self.counts)
+        self.envelopes = Envelopes(self.identity, payload_bytes=self.limits.publish_bytes)
+        self.streams: dict[str, TlsStream] = {}
+        self.guest: Guest | None = None
+        self.known: frozenset[str] = frozenset()
+        self.discovery = Lookup(self)
+        self._context, self.certificate = answering_context()
+        self._wants_guest, self._was_wanted = libp2p, False
+        self._peers: tuple[Peer, ...] = ()
+        self._banned: frozenset[str] = frozenset()
+        self._connected: tuple[str, ...] = ()
+        self._neighbours: list[str] = []
+        self._dialer = self.dialer_for(self._dial, self.streams)
+        self._listeners: list[socket.socket] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        self._opening: dict[asyncio.Task[None], str] = {}  # with the host that each comes from, the oldest first
+
+    # The port.
+
+    async def start(self) -> None:
+        if self._listeners:
+            return
+        try:
+            for host in hosts_to_listen_on(self.config.listen_host):
+                self._listeners.append(_listen(host, self.port))
+                self.port = self._listeners[0].getsockname()[1]
+            self.server.open()
+            self.inbox.attach(asyncio.get_running_loop().call_soon)
+            await self._follow_wish()
+        except BaseException:
+            await self.stop()
+            raise
+        self._tasks = [in_background(self._accept_forever(one), name="accept") for one in self._listeners]
+        self._tasks.append(in_background(self._check_forever(), name="check-streams"))
+        self._dial_peers()
+
+    async def stop(self) -> None:
+        listeners, tasks = self._listeners, [*self._tasks, *self._opening]
+        self._listeners, self._tasks = [], []
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(self._dialer.stop(), *tasks, return_exceptions=True)
+        for closing in (*listeners, *self.streams.values()):
+            closing.close()
+        self.inbox.detach()
+        await self._follow_wish()
+        await self.server.close()
+        await asyncio.sleep(0)  # in which the loop closes the sockets
+
+    async def publish(self, topic: str, payload: bytes) -> None:
+        if len(payload) > self.limits.publish_bytes:
+            raise TooLarge(f"a message has {len(payload)} bytes, more than {self.limits.publish_bytes}")
+        if not self._listeners:
+            self.counts.add("dropped_outbound")
+            return
+        is_direct = len(self.streams) == len(self._connected)
+        if is_direct and self.known and self.streams.keys() >= self.known:
+            # Everybody gets it from this node, so nobody passes it on, and it needs no signature.
+            self._give(Kind.GOSSIP, topic, request_body(topic, payload), self.streams.values())
+        else:
+            message = self.envelopes.make(topic, payload)
+            self._give(Kind.SIGNED, topic, message, self.streams.values())
+            if self.guest is not None and not self.guest.pass_on(message, giver=self.peer_id):
+                self.counts.add("dropped_outbound")
+                return
+        self.counts.add("published")
+        self.counts.add("published_directly", is_direct and bool(self.streams))
+
+    def subscribe(self, topic: str, handler: GossipHandler) -> None:
+        self.inbox.subscribe(topic, handler)
+        for stream in [*self.streams.values()]:
+            stream.tell(Kind.TOPICS, self.inbox.topics())
+        if self.guest is not None:
+            self.guest.subscribe(self.inbox.topics())
+
+    def serve(self, protocol: str, handler: RequestHandler) -> None:
+        self.server.serve(protocol, handler)
+
+    async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
+        if len(payload) > self.limits.request_bytes:
+            raise TooLarge(f"a request has {len(payload)} bytes, more than {self.limits.request_bytes}")
+        stream = self.streams.get(peer_id) or (self.guest and self.guest.streams.get(peer_id))
+        self.counts.add("requests_sent")
+        try:
+            if stream is None:
+                raise PeerUnavailable(f"{check_peer_id(peer_id)} is not connected")
+            async with asyncio.timeout(timeout):
+                return (await stream.ask(protocol, payload)).value()
+        except TimeoutError:
+            self.counts.add("requests_timed_out")
+            raise TimedOut(f"{peer_id} gave no answer in {timeout:g} s") from None
+        except AgentWorldError:
+            self.counts.add("requests_failed")
+            raise
+
+    def set_peers(self, peers: Sequence[Peer]) -> None:
+        for peer in peers:
+            if peer.peer_id or not peer.addresses:
+                check_peer_id(peer.peer_id)
+        self._peers = tuple(peer for peer in peers if peer.peer_id != self.peer_id)
+        self._dial_peers()
+
+    def admit(self, known: Collection[str], *, banned: Collection[str]) -> None:
+        before = self.known, self._banned
+        self.known, self._banned = frozenset(known) - {self.peer_id}, frozenset(banned)
+        if (self.known, self._banned) != before:
+            for peer_id in self._banned.intersection(self._connected):
+                if peer_id in self.streams:
+                    self.streams[peer_id].close()
+                if self.guest is not None:
+                    self.guest.closed(peer_id)
+            self._dial_peers()
+
+    def connected(self) -> tuple[str, ...]:
+        return self._connected
+
+    def unresolved(self) -> tuple[str, ...]:
+        return self._dialer.unresolved()
+
+    def counters(self) -> Mapping[str, int]:
+        return self.counts.snapshot()
+
+    # Gossip.
+
+    def take_signed(self, data: bytes, *, giver: str, is_proven: bool) -> None:
+        """Takes an envelope, and passes it on once its subscribers have taken it."""
+        try:
+            envelope = self.envelopes.open(data, giver=giver if is_proven else "")
+        except FrameError:
+            self.counts.add("malformed")  # it may be the fault of its author alone
+            return
+        if envelope is None:
+            self.counts.add("duplicates")
+            return
+
+        def pass_on() -> None:
+            # Author and giver have told their neighbours, as this node does now.
+            tellers = {envelope.author, giver}
+            told = tellers.union(*(self.streams[one].neighbours for one in tellers if one in self.streams))
+            others = [one for one in self.streams.values() if one.peer_id not in told]
+            self._give(Kind.SIGNED, envelope.topic, data, [one for one in others if tellers.isdisjoint(one.neighbours)])
+            if self.guest is not None and not self.guest.pass_on(data, giver=giver):
+                self.counts.add("dropped_gossip")
+
+        self.inbox.offer(envelope.topic, envelope.author, envelope.payload, pass_on)
+
+    def _give(self, kind: Kind, topic: str, body: bytes, streams: Collection[TlsStream]) -> None:
+        for stream in streams:
+            if topic in stream.topics and not stream.give(kind, body, lane=topic):
+                self.counts.add("dropped_gossip")
+
+    # Connections, of both kinds.
+
+    def addresses(self) -> tuple[str, ...]:
+        """Returns the ``host:port`` at which others can dial this node, as far as it knows."""
+        host = self.config.listen_host
+        return self.config.announce or (() if listens_on_all(host) else (host_port(host, self.port),))
+
+    def has_far_peers(self) -> bool:
+        """True unless all peers are on this machine or link, so that such addresses mean the same to all of them."""
+        hosts = [stream.host for stream in self.streams.values()] + (self.guest.hosts() if self.guest else [])
+        return not all(host and is_local(host) for host in hosts)
+
+    def refuses(self, peer_id: str, *, is_ours: bool) -> bool:
+        """True for a peer that is banned, and for one stranger too many that this node has not dialled."""
+        strangers = {*self._connected} - self.known - {peer_id}
+        is_too_many = not is_ours and peer_id not in self.known and len(strangers) >= self.limits.strangers
+        return peer_id in self._banned or is_too_many or not self._listeners
+
+    def dialer_for(self, dial: Dial, connected: Container[str]) -> Dialer:
+        """Returns a dialer for one kind of connections."""
+        return Dialer(self.peer_id, dial, connected=connected, reached=self.connected, counters=self.counts)
+
+    def changed(self, peer_id: str) -> None:
+        """A connection with this peer has come or gone."""
+        self._connected = tuple(sorted({*self.streams, *(self.guest.streams if self.guest else ())}))
+        for dialer in self._dialers():
+            dialer.changed(peer_id)
+        self._tell_neighbours()
+
+    def _dialers(self) -> list[Dialer]:
+        return [self._dialer, *([self.guest.dialer] if self.guest else [])] if self._listeners else []
+
+    def _dial_peers(self) -> None:
+        for dialer in self._dialers():
+            dialer.set_peers([peer for peer in self._peers if peer.peer_id not in self._banned])
+        self._tell_neighbours()
+
+    def _tell_neighbours(self) -> None:
+        # Without strangers: each one that came and went would be told to all.
+        named = self.known.union(peer.peer_id for peer in self._peers)
+        neighbours = [peer_id for peer_id in self._connected if peer_id in named][:_MOST_NEIGHBOURS]
+        if neighbours != self._neighbours:
+            self._neighbours = neighbours
+            for stream in [*self.streams.values()]:
+                stream.tell(Kind.NEIGHBOURS, self._neighbours)
+
+    async def _check_forever(self) -> None:
+        while True:
+            await rest(CHECK_SECONDS)
+            for stream in [*self.streams.values()]:
+                stream.check()
+            if self.guest is not None:
+                self.guest.check()
+            try:
+                await self._follow_wish()
+            except AgentWorldError as error:
+                logger.warning("libp2p is not spoken: %s", error)
+
+    async def _follow_wish(self) -> None:
+        """Takes libp2p in, or sends it away."""
+        is_wanted = bool(self._listeners) and self._wants_guest()
+        was_wanted, self._was_wanted = self._was_wanted, is_wanted
+        if is_wanted and self.guest is None and (notice := libp2p_notice()):
+            if not was_wanted:
+                logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", notice)
+        elif is_wanted and self.guest is None:
+            from agentworld_node.network.libp2p import Guest
+
+            self.guest = Guest(self)
+            try:
+                await self.guest.start()
+            except BaseException:
+                self.guest = None
+                raise
+            self._dial_peers()
+        elif not is_wanted and self.guest is not None:
+            await self.guest.stop()
+            self.guest = None
+
+    # TLS streams.
+
+    def opened(self, stream: TlsStream) -> None:
+        """The peer is ready for messages: of two streams with it one stays."""
+        peer_id, first = stream.peer_id, self.streams.get(stream.peer_id)
+        stream.since = time.monotonic()
+        is_second = first is not None and first_stays(
+            self.peer_id,
+            peer_id,
+            age=stream.since - first.since,
+            first_is_ours=first.is_ours,
+            second_is_ours=stream.is_ours,
+        )
+        if is_second or self.refuses(peer_id, is_ours=stream.is_ours):
+            stream.close()
+            return
+        self.streams[peer_id] = stream
+        self.counts.add("connections_opened")
+        stream.tell(Kind.TOPICS, self.inbox.topics())
+        stream.flush()  # they come first, and what is shorter would pass them in the queue
+        stream.tell(Kind.NEIGHBOURS, self._neighbours)
+        if first is not None:
+            self.counts.add("connections_closed")
+            first.abort("the peer has a newer one")
+        self.changed(peer_id)
+
+    def closed(self, stream: TlsStream) -> None:
+        """A stream is gone."""
+        if self.streams.get(stream.peer_id) is stream:
+            del self.streams[stream.peer_id]
+            self.counts.add("connections_closed")
+            self.changed(stream.peer_id)
+
+    async def _dial(self, ip: str, port: int, peer_id: str) -> str:
+        stream, loop = TlsStream(self, expects=peer_id), asyncio.get_running_loop()
+        await _open(
+            stream, loop.create_connection(lambda: stream, ip, port, ssl=dialling_context(), server_hostname="")
+        )
+        return stream.peer_id
+
+    async def _accept_forever(self, listener: socket.socket) -> None:
+        while True:
+            try:
+                connection, (host, *_) = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:  # too many open files, mostly
+                logger.warning("a connection of a peer cannot be taken: %s", reason_of(error))
+                await asyncio.sleep(1)
+                continue
+            if sum(other == host for other in self._opening.values()) >= _OPENING_PER_HOST:
+                connection.close()
+            else:
+                if len(self._opening) >= _OPENING:
+                    next(iter(self._opening)).cancel()
+                task = in_background(self._accept(connection), name="accept-stream")
+                task.add_done_callback(lambda _, left=connection: left.close())  # type: ignore[misc]
+                self._opening[task] = host
+                task.add_done_callback(self._opening.pop)
+            await asyncio.sleep(0)  # a flood of connections must not keep the loop to itself
+
+    async def _accept(self, connection: socket.socket) -> None:
+        loop, stream = asyncio.get_running_loop(), TlsStream(self)
+        try:
+            async with asyncio.timeout(_OPEN_SECONDS):
+                if await _first_byte(connection) == FIRST_BYTE:
+                    own = socket.socket(fileno=connection.detach())
+                    await _open(stream, loop.connect_accepted_socket(lambda: stream, own, ssl=self._context))
+                elif self.guest is not None:
+                    self.guest.accept(socket.socket(fileno=connection.detach()))
+        except (AgentWorldError, OSError) as error:
+            logger.debug("a connection did not become a stream: %r", error)
+
+
+async def _open(stream: TlsStream, securing: Awaitable[object]) -> None:
+    """Returns when a stream is of use; raises OSError or PeerUnavailable when it will not be."""
+    try:
+        await securing
+        await stream.settled.wait()
+    except BaseException:
+        stream.close()
+        raise
+    if stream.is_closed:
+        raise PeerUnavailable("the other end is not who was dialled, speaks no TLS streams, or refuses this node")
+
+
+async def _first_byte(connection: socket.socket) -> bytes:
+    """Returns the first byte that comes, and leaves it there."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(connection.fileno(), readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(connection.fileno())
+    return connection.recv(1, socket.MSG_PEEK)
+
+
+def _listen(host: str, port: int) -> socket.socket:
+    try:
+        listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError as error:
+        says = f"the network cannot listen: {reason_of(error)}"
+        raise NotAvailable(says, field="p2p_port", value=host_port(host, port), remedy=remedy_of(error)) from error
+    listener.setblocking(False)
+    return listener

@@ -1,0 +1,20 @@
+"""A network as those of the releases are to a node of today: it speaks libp2p, and takes no TLS streams."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any
+
+from agentworld_node.network.port import PeerUnavailable
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+
+
+class OlderNetwork(TlsNetwork):
+    def __init__(self, config: NetworkConfig, **options: Any):
+        super().__init__(config, **options | {"libp2p": lambda: True})
+
+    async def _dial(self, _ip: str, _port: int, _peer_id: str) -> str:
+        raise PeerUnavailable("it has no TLS streams")
+
+    async def _accept(self, connection: socket.socket) -> None:
+        self.guest.accept(socket.socket(fileno=connection.detach()))

@@ -1,0 +1,194 @@
+"""How gossip spreads over TLS streams, and between them and libp2p."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import AsyncIterator
+from functools import partial
+
+import pytest
+
+from agentworld_node.network import stream
+from agentworld_node.network.frames import Kind
+from agentworld_node.network.port import Limits
+from agentworld_node.network.tls import TlsNetwork
+from tests.integration.network.support import PATIENCE, TOPIC, Group, ask_until, eventually, group, publish_until
+
+
+@pytest.fixture(params=["tls", "both"])
+async def nets(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
+    # A busy machine is no dead peer.
+    monkeypatch.setattr(stream, "SILENT_SECONDS", PATIENCE)
+    async with group(request.param) as networks:
+        yield networks
+
+
+def listen(network: TlsNetwork, topic: str = TOPIC) -> list[tuple[str, bytes]]:
+    got: list[tuple[str, bytes]] = []
+    network.subscribe(topic, lambda author, payload: got.append((author, payload)))
+    return got
+
+
+def acquaint(*networks: TlsNetwork, guests: int = 0) -> None:
+    """Lets networks know each other; nobody knows the first ones, which are guests."""
+    for network in networks:
+        network.admit([one.peer_id for one in networks[guests:]], banned=())
+
+
+async def members(nets: Group, count: int, *, limits: Limits | None = None) -> list[TlsNetwork]:
+    """Networks that know each other, with a stream for each pair."""
+    networks = [network for network in await nets.mesh(count, limits=limits) if isinstance(network, TlsNetwork)]
+    acquaint(*networks)
+    return networks
+
+
+async def test_members_hear_each_other_without_signatures_and_once(
+    nets: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    networks = await members(nets, 4)
+    got = [listen(network) for network in networks]
+    # A topic is told over the stream, and what was said before is not for it.
+    await publish_until(networks[0], b"warm", lambda: all(got[1:]))
+    monkeypatch.setattr(networks[0].envelopes, "make", lambda *_: pytest.fail("it was signed"))
+    largest = os.urandom(Limits().publish_bytes)
+    for payload in (*(b"%d" % number for number in range(50)), largest):
+        await networks[0].publish(TOPIC, payload)
+    await eventually(lambda: all(len({*heard}) == 52 for heard in got[1:]))
+    for heard in got[1:]:
+        payloads = [payload for _, payload in heard if payload != b"warm"]
+        assert len(payloads) == len({*payloads}) == 51
+        assert {author for author, _ in heard} == {networks[0].peer_id}
+    assert got[0] == []
+
+
+def all_have(peers: list[tuple[str, list[tuple[str, bytes]]]], payload: bytes) -> bool:
+    return all((author, payload) in heard for author, heard in peers)
+
+
+async def test_an_older_node_gets_everything_by_gossip_the_others_directly_and_nobody_twice(
+    nets: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In a world of "tls" one node alone speaks libp2p, too: it is the bridge for the older one."""
+    new = [nets.make(kind="both"), nets.make(), nets.make()]
+    networks = [*new, nets.make(kind="libp2p")]
+    got = [listen(network) for network in networks]
+    for network in networks:
+        await network.start()
+    nets.introduce(*networks)
+    acquaint(*networks)
+    await eventually(lambda: all(len(network.streams) == 2 for network in new))
+    gossiped: set[frozenset[str]] = set()
+    session = new[0].guest._session
+    send_on = session.send_on
+    monkeypatch.setattr(session, "send_on", lambda *one: gossiped.add(one[2]) or send_on(*one))
+    for network in networks:
+        peers = [(network.peer_id, heard) for one, heard in zip(networks, got, strict=True) if one is not network]
+        await publish_until(network, b"warm", partial(all_have, peers, b"warm"))
+        await network.publish(TOPIC, b"once")
+        await eventually(partial(all_have, peers, b"once"))
+        await publish_until(network, b"last", partial(all_have, peers, b"last"))  # a second copy would come before it
+    for heard in got:
+        once = [author for author, payload in heard if payload == b"once"]
+        assert len(once) == len({*once}) == 3
+    assert gossiped == {frozenset(one.peer_id for one in new[1:])}
+
+
+async def chain_of(nets: Group, count: int, *, guests: int) -> list[TlsNetwork]:
+    """Members of which each is connected with the one before and the one after it alone; the first may be a guest."""
+    networks = [network for network in (nets.make() for _ in range(count)) if isinstance(network, TlsNetwork)]
+    for network in networks:
+        await network.start()
+    for before, after in itertools.pairwise(networks):
+        after.set_peers([nets.peer(before)])
+    acquaint(*networks, guests=guests)
+    for before, after in itertools.pairwise(networks):
+        await eventually(lambda one=before, two=after: two.peer_id in one.streams)
+        await eventually(lambda one=before, two=after: one.peer_id in two.streams)
+    return networks
+
+
+@pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
+async def test_a_member_out_of_reach_is_told_by_those_in_between_and_once(nets: Group, guests: int) -> None:
+    networks = await chain_of(nets, 4, guests=guests)
+    got = [listen(network) for network in networks]
+    author, far = networks[0], got[-1]
+    await publish_until(author, b"warm", lambda: (author.peer_id, b"warm") in far)
+    for number in range(50):
+        await author.publish(TOPIC, b"%d" % number)
+    await eventually(lambda: (author.peer_id, b"49") in far)
+    assert [payload for _, payload in far if payload != b"warm"] == [b"%d" % number for number in range(50)]
+    assert author.connected() == (networks[1].peer_id,)
+
+
+async def test_an_older_node_out_of_reach_hears_of_it_by_gossip(nets: Group) -> None:
+    author, between, far = nets.make(), nets.make(kind="both"), nets.make(kind="libp2p")
+    got = listen(far)
+    listen(between)
+    for network in (author, between, far):
+        await network.start()
+    for network in (author, far):
+        network.set_peers([nets.peer(between)])
+    acquaint(author, between, far)
+    await eventually(lambda: author.peer_id in between.streams)
+    await publish_until(author, b"through", lambda: (author.peer_id, b"through") in got)
+    assert author.connected() == (between.peer_id,)
+
+
+async def test_a_message_that_its_author_has_not_signed_is_not_taken_from_others(nets: Group) -> None:
+    one, two, three = await members(nets, 3)
+    got = listen(two)
+    forged = one.envelopes.make(TOPIC, b"forged").replace(b"forged", b"change")
+    for message in (forged, b"no message", one.envelopes.make(TOPIC, b"true")):
+        three.streams[two.peer_id].give(Kind.SIGNED, message, lane=TOPIC)
+    await eventually(lambda: bool(got))
+    assert got == [(one.peer_id, b"true")]
+    assert two.counters()["malformed"] == 2
+
+
+@pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
+async def test_while_a_member_is_away_the_others_get_no_message_twice(nets: Group, guests: int) -> None:
+    networks = await nets.mesh(4)
+    got, author = [listen(network) for network in networks], networks[0]
+    for network in networks:
+        network.admit([nets.make().peer_id, *(one.peer_id for one in networks[guests:])], banned=())
+        network.set_peers([nets.peer(one) for one in networks[guests:]])
+    await publish_until(author, b"warm", lambda: all(got[1:]))
+    await eventually(lambda: all(len(one.neighbours) >= 3 - guests for one in networks[1].streams.values()))
+    for number in range(50):
+        await author.publish(TOPIC, b"%d" % number)
+    for network in networks:  # what it passes on would come before this
+        await eventually(lambda one=network: one is author or (author.peer_id, b"49") in got[networks.index(one)])
+        await network.publish(TOPIC, b"last")
+    await eventually(lambda: all(sum(payload == b"last" for _, payload in heard) == 3 for heard in got))
+    assert sum(network.counters()["duplicates"] for network in networks) < 50
+
+
+async def test_libp2p_comes_and_goes_while_the_streams_stay(nets: Group) -> None:
+    one, two, older = nets.make(), nets.make(), nets.make(kind="libp2p")
+    for network in (one, two, older):
+        await network.start()
+    one._wants_guest = lambda: False
+    await eventually(lambda: one.guest is None)
+    one.set_peers([nets.peer(two), nets.peer(older)])
+    await eventually(lambda: two.peer_id in one.streams)
+    before = one.streams[two.peer_id]
+    for is_wanted in (True, False, True):
+        one._wants_guest = lambda is_wanted=is_wanted: is_wanted
+        await eventually(lambda is_wanted=is_wanted: (older.peer_id in one.connected()) == is_wanted)
+        await eventually(lambda is_wanted=is_wanted: bool(older.connected()) == is_wanted)
+    assert await ask_until(older, one.peer_id, b"again") == b"again"
+    assert one.streams[two.peer_id] is before
+
+
+async def test_a_node_without_the_package_says_so_once_and_goes_on(
+    nets: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("agentworld_client.extras.find_spec", lambda _name: None)
+    one, two = nets.make(kind="both"), nets.make(kind="tls")
+    for network in (one, two):
+        await network.start()
+    await one._follow_wish()
+    nets.introduce(one, two)
+    assert await ask_until(one, two.peer_id, b"all the same") == b"all the same"
+    assert caplog.text.count("libp2p is not installed; install it") == 1

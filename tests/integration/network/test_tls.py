@@ -1,0 +1,217 @@
+"""TLS streams on loopback: who gets one, and what ends it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import AsyncIterator
+
+import pytest
+
+from agentworld_core.codec import encode_value
+from agentworld_node.network import handshake, lookup, stream, tls
+from agentworld_node.network.frames import PIECE, Kind, request_body
+from agentworld_node.network.port import Limits, Peer, RequestFailed
+from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group
+
+
+@pytest.fixture
+async def nets(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
+    monkeypatch.setattr(stream, "SILENT_SECONDS", PATIENCE)  # a busy machine is no dead peer
+    async with group("tls") as networks:
+        yield networks
+
+
+async def pair(nets: Group):
+    """Two networks, and what the first hears of the second."""
+    one, two = await nets.mesh(2)
+    got = []
+    one.subscribe(TOPIC, lambda _author, payload: got.append(payload))
+    await eventually(lambda: one.peer_id in two.streams and TOPIC in two.streams[one.peer_id].topics)
+    return one, two, got
+
+
+def frame(kind: int, body: bytes) -> bytes:
+    return len(body).to_bytes(4, "big") + bytes([kind]) + bytes(8) + body
+
+
+@pytest.mark.parametrize(
+    "garbage",
+    [
+        frame(Kind.GOSSIP, bytes(PIECE + 1)),
+        frame(0x63, b""),
+        frame(Kind.GOSSIP, b"\0"),
+        frame(Kind.REQUEST, b"\0\2\xff\xff"),
+        frame(Kind.TOPICS, bytes(20_000)),
+        frame(Kind.SIGNED | 0x80, bytes(PIECE)) * 200,
+    ],
+    ids=["a long frame", "an unknown kind", "no topic", "not text", "too many topics", "endless pieces"],
+)
+async def test_garbage_ends_the_stream_and_the_peer_may_come_again(nets: Group, garbage: bytes) -> None:
+    one, two, got = await pair(nets)
+    before = one.streams[two.peer_id]
+    two.streams[one.peer_id]._transport.write(garbage)
+    await eventually(lambda: before.is_closed)
+    assert (one.counters()["malformed"], got) == (1, [])
+    assert await ask_until(two, one.peer_id, b"forgiven") == b"forgiven"
+
+
+async def test_one_byte_over_the_limit_ends_the_stream(nets: Group) -> None:
+    one, two, got = await pair(nets)
+    before = one.streams[two.peer_id]
+    two.streams[one.peer_id].give(Kind.GOSSIP, request_body(TOPIC, bytes(Limits().publish_bytes + 1)), lane=TOPIC)
+    await eventually(lambda: before.is_closed)
+    assert got == []
+
+
+async def test_a_peer_that_reads_nothing_costs_a_bounded_queue_and_a_flood_leaves_room_for_requests(
+    nets: Group,
+) -> None:
+    one, two, _ = await pair(nets)
+    for _ in range(40):
+        await two.publish(TOPIC, bytes(Limits().publish_bytes))
+    assert two.counters()["dropped_gossip"] >= 40 - Limits().queue_bytes // Limits().publish_bytes - 1
+    assert await two.request(one.peer_id, ECHO, bytes(10**6), timeout=PATIENCE) == bytes(10**6)
+
+
+async def test_gossip_passes_long_answers(nets: Group) -> None:
+    one, two, got = await pair(nets)
+    long, answered = bytes(Limits().request_bytes), asyncio.Event()
+
+    async def history(_peer_id: str, _payload: bytes) -> bytes:
+        answered.set()
+        return long
+
+    two.serve("history", history)
+    done = []
+    one.subscribe(TOPIC, lambda *_: done.append(all(task.done() for task in asking)))
+    asking = [asyncio.create_task(one.request(two.peer_id, "history", b"", timeout=PATIENCE)) for _ in range(3)]
+    await answered.wait()
+    await asyncio.sleep(0)
+    await two.publish(TOPIC, bytes(500_000))
+    assert await asyncio.gather(*asking) == [long] * 3
+    assert (len(got), done) == (1, [False])
+
+
+async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tls, "_OPENING", 8)
+    monkeypatch.setattr(tls, "_OPENING_PER_HOST", 4)
+    gate, member = nets.make(), nets.make()
+    await gate.start()
+    await member.start()
+    with contextlib.ExitStack() as silent:
+        for host, opening in (("127.0.0.2", 4), ("127.0.0.3", 8), ("127.0.0.4", 8)):
+            for _ in range(6):
+                silent.enter_context(socket.create_connection(("127.0.0.1", gate.port), source_address=(host, 0)))
+            await eventually(lambda host=host: [*gate._opening.values()].count(host) == 4)
+            await eventually(lambda opening=opening: len(gate._opening) == opening)
+        member.set_peers([nets.peer(gate)])
+        assert await ask_until(member, gate.peer_id, b"in") == b"in"
+
+
+async def test_who_speaks_tls_and_proves_nothing_gets_nothing(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    (one,) = await nets.mesh(1)
+    request = frame(Kind.TOPICS, b"") + frame(Kind.REQUEST, request_body(ECHO, bytes(200)))
+    plain, older = (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) for _ in range(2))
+    for context in (plain, older):
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    older.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        await asyncio.open_connection("127.0.0.1", one.port, ssl=older)
+    for context, said in (
+        (plain, request),
+        (handshake.dialling_context(), request),
+        (handshake.dialling_context(), b""),
+    ):
+        if not said:
+            monkeypatch.setattr(tls, "_OPEN_SECONDS", 1.0)
+        with contextlib.suppress(ConnectionResetError):
+            reader, writer = await asyncio.open_connection("127.0.0.1", one.port, ssl=context)
+            with contextlib.closing(writer):
+                writer.write(said)
+                assert len(await reader.read()) <= 128  # which is the node's own proof
+    assert (one.connected(), one.counters()["requests_served"]) == ((), 0)
+
+
+async def test_who_sits_in_between_with_a_certificate_of_its_own_connects_nobody(nets: Group) -> None:
+    one, two = nets.make(), nets.make()
+    await one.start()
+    await two.start()
+    passed = []
+
+    async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError):
+            while data := await reader.read(1000):
+                passed.append(len(data))
+                writer.write(data)
+        writer.transport.abort()
+
+    async def between(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        far = await asyncio.open_connection("127.0.0.1", two.port, ssl=handshake.dialling_context())
+        await asyncio.gather(pipe(reader, far[1]), pipe(far[0], writer))
+        ended.set()
+
+    ended = asyncio.Event()
+    async with await asyncio.start_server(between, "127.0.0.1", 0, ssl=handshake.answering_context()[0]) as server:
+        one.set_peers([Peer(two.peer_id, (f"127.0.0.1:{server.sockets[0].getsockname()[1]}",))])
+        await eventually(lambda: one.counters()["dial_failures"] > 0)
+        one.set_peers([])
+        await ended.wait()
+    assert passed[:2] == [32, 128]
+    assert 96 not in passed  # who has dialled has not said who it is
+    assert one.connected() == two.connected() == ()
+
+
+async def test_of_two_dials_at_once_both_ends_keep_the_same_stream(nets: Group) -> None:
+    for _ in range(10):
+        one, two = sorted((nets.make(), nets.make()), key=lambda network: network.peer_id)
+        await one.start()
+        await two.start()
+        dials = one._dial("127.0.0.1", two.port, two.peer_id), two._dial("127.0.0.1", one.port, one.peer_id)
+        await asyncio.gather(*dials, return_exceptions=True)
+        assert await ask_until(two, one.peer_id, b"here") == b"here"
+        assert one.streams[two.peer_id].is_ours != two.streams[one.peer_id].is_ours
+
+
+async def test_a_node_that_is_given_its_own_address_does_not_connect_with_itself(nets: Group) -> None:
+    (one,) = await nets.mesh(1)
+    one.set_peers([Peer("", (f"127.0.0.1:{one.port}",))])
+    await eventually(lambda: one.counters()["dial_failures"] >= 2)
+    assert one.counters()["connections_opened"] == 0
+
+
+async def test_nobody_fills_the_list_of_providers_alone_and_nonsense_is_passed_over(nets: Group) -> None:
+    seeker, honest, liar, fool = await nets.mesh(4)
+    lies = [b"no id 127.0.0.1:1", f"{honest.peer_id} nowhere".encode(), 7]
+    lies += [f"{nets.make().peer_id} 127.0.0.1:1".encode() for _ in range(100)]
+    liar.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, encode_value(lies)))
+    fool.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, b"\xff"))
+    await honest.discovery.provide("key")
+    found = await seeker.discovery.providers("key")
+    assert nets.peer(honest) in found[:3]
+    assert 32 < len(found) <= lookup.PROVIDERS
+    with pytest.raises(RequestFailed, match="key"):
+        await liar.request(honest.peer_id, lookup.PUT_VALUE, b"\xff", timeout=PATIENCE)
+
+
+async def test_strangers_who_ask_around_do_not_use_up_the_requests_between_members(nets: Group) -> None:
+    gate, member = await nets.mesh(2)
+    stranger, waiting = nets.make(), []
+
+    async def slow(*_: object) -> bytes:
+        waiting.append(asyncio.Event())
+        await waiting[-1].wait()
+        return encode_value([])
+
+    member.serve(lookup.GET_PROVIDERS, slow)
+    await stranger.start()
+    stranger.set_peers([nets.peer(gate)])
+    await ask_until(stranger, gate.peer_id, b"")
+    asking = [asyncio.create_task(stranger.discovery.providers("key")) for _ in range(50)]
+    await eventually(lambda: sum(task.done() for task in asking) + len(waiting) == 50)
+    assert len(waiting) == lookup._ON_BEHALF
+    for event in waiting:
+        event.set()
+    assert await asyncio.gather(*asking) == [[]] * 50

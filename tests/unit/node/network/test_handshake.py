@@ -1,0 +1,88 @@
+"""The handshake proves to each end who the other is, on this connection and no other."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from agentworld_core.ids import peer_id_of
+from agentworld_core.signing import Ed25519Signer
+from agentworld_node.network.handshake import Handshake, HandshakeError
+
+ADA, BOB, EVE = (Ed25519Signer(bytes([number]) * 32) for number in (1, 2, 3))
+
+
+def name(key):
+    return peer_id_of(key.public_key)
+
+
+def dials(key=ADA, expects=BOB, certificate=b"of bob"):
+    return Handshake(key, certificate=certificate, expects=name(expects) if expects else "")
+
+
+def answers(key=BOB, certificate=b"of bob"):
+    return Handshake(key, certificate=certificate, expects=None)
+
+
+@given(st.integers(1, 130), st.sampled_from([BOB, None]))
+def test_both_ends_learn_who_the_other_is_however_the_bytes_are_cut(size, expects):
+    def feed(end, data):
+        return b"".join(end.feed(data[at : at + size]) for at in range(0, len(data), size))
+
+    ada, bob = dials(expects=expects), answers()
+    assert bob.begin() == b""
+    proof = feed(ada, feed(bob, ada.begin()))
+    assert (feed(bob, proof[:-1]), bob.peer_id) == (b"", "")
+    assert bob.feed(proof[-1:] + b"frames") == b""
+    assert (ada.peer_id, bob.peer_id, bob.rest) == (name(BOB), name(ADA), b"frames")
+
+
+@given(st.integers(0, 8 * (32 + 128 + 96) - 1))
+def test_no_bit_can_be_changed_on_the_way(bit):
+    def changed(data, start):
+        at = bit - 8 * start
+        return (int.from_bytes(data) ^ 1 << at).to_bytes(len(data)) if 0 <= at < 8 * len(data) else data
+
+    ada, bob = dials(expects=None), answers()
+    with pytest.raises(HandshakeError):
+        bob.feed(changed(ada.feed(changed(bob.feed(changed(ada.begin(), 0)), 32)), 160))
+    assert not bob.peer_id
+
+
+@pytest.mark.parametrize(
+    ("other", "why"),
+    [(answers(EVE), "it is 12D3Koo"), (answers(certificate=b"behind eve"), "not of this connection")],
+    ids=["another identity", "another certificate"],
+)
+def test_who_has_dialled_refuses(other, why):
+    ada = dials()
+    with pytest.raises(HandshakeError, match=why):
+        ada.feed(other.feed(ada.begin()))
+    assert not ada.peer_id
+
+
+def test_a_proof_for_one_node_is_none_for_another_even_with_its_certificate_and_nonces():
+    ada, eve, bob = dials(expects=EVE), answers(EVE), answers()
+    eve._nonce = bob.feed(ada.begin())[:32]
+    with pytest.raises(HandshakeError):
+        bob.feed(ada.feed(eve.feed(ada.begin())))
+
+
+def test_nothing_of_one_connection_counts_in_another():
+    ada, bob = dials(), answers()
+    answer = bob.feed(ada.begin())
+    proof = ada.feed(answer)
+    with pytest.raises(HandshakeError):
+        answers().feed(ada.begin() + proof)
+    with pytest.raises(HandshakeError):
+        dials().feed(answer)
+
+
+def test_a_node_does_not_take_its_own_proof_nor_itself():
+    bob, itself = answers(), dials(BOB, expects=None)
+    answer = bob.feed(itself.begin())
+    with pytest.raises(HandshakeError, match="not of this connection"):
+        bob.feed(answer[32:])
+    with pytest.raises(HandshakeError, match="itself"):
+        itself.feed(answer)

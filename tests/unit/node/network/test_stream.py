@@ -1,0 +1,57 @@
+"""Signs of life on a stream."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from agentworld_node.network.frames import FrameReader, FrameWriter, Kind, Message
+from agentworld_node.network.port import Limits, PeerUnavailable
+from agentworld_node.network.serving import Counters, Server
+from agentworld_node.network.stream import ANSWERED, CHECK_SECONDS, Stream
+
+
+class Wire(asyncio.Transport):
+    def __init__(self):
+        super().__init__()
+        self.kinds = []
+        counters = Counters()
+        server = Server(limits=Limits(), counters=counters)
+        self.stream = Stream("peer", takes=ANSWERED, server=server, limits=Limits(), counters=counters)
+        self.stream.connection_made(self)
+
+    def write(self, data):
+        self.kinds += [message.kind for message in FrameReader(message_bytes=99, open_messages=1).feed(data)]
+
+    def abort(self):
+        self.kinds.append("end")
+
+    async def seconds_until(self, kind, **options):
+        """Checks the stream until something is sent, and returns how long that would take."""
+        self.kinds.clear()
+        for count in range(1, 100):
+            self.stream.check(**options)
+            await asyncio.sleep(0)
+            if kind in self.kinds:
+                return count * CHECK_SECONDS
+        return None
+
+
+async def test_a_quiet_peer_is_pinged_and_stays_while_it_answers():
+    wire, pong = Wire(), FrameWriter(queue_bytes=99)
+    for _ in range(3):
+        assert await wire.seconds_until(Kind.PING) == 6
+        pong.put(Message(Kind.PONG, 1))
+        wire.stream.data_received(pong.take())
+    assert await wire.seconds_until("end") == 14
+    assert wire.kinds == [Kind.PING, "end"]
+
+
+async def test_a_peer_that_is_heard_elsewhere_is_pinged_seldom_and_must_answer_all_the_same():
+    wire = Wire()
+    assert await wire.seconds_until(Kind.PING, quiet_seconds=60) == 62
+    asking = asyncio.create_task(wire.stream.ask("question", b""))
+    assert await wire.seconds_until("end", quiet_seconds=60) == 8
+    with pytest.raises(PeerUnavailable):
+        await asking
