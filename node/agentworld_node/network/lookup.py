@@ -16,9 +16,9 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import check_peer_id, protocol
+from agentworld_node.network.envelopes import span_at, with_length
 from agentworld_node.network.frames import FrameError, parse_request, request_body
 from agentworld_node.network.port import NumberOf, Peer
 
@@ -37,7 +37,9 @@ ADDRESSES = 2
 _ASKED = 20  # peers that are told and asked
 _ASK_SECONDS = 5.0
 _ANSWER_BYTES = 2 * 1024 * 1024
-_ON_BEHALF = 4  # questions that this node asks for others at once: its own requests need their places
+_PASSED_BYTES = 132 * 1024  # of each answer that this node gets for others: room for the largest head
+_ON_BEHALF = 2  # questions that it asks at once for one peer,
+_FOR_STRANGERS = 16  # and for all strangers: its own requests need their places
 _PROVIDED_SECONDS = 48 * 3600.0
 _FURTHER = b"\1"
 T = TypeVar("T")
@@ -52,7 +54,7 @@ class Lookup:
         self._network = network
         self._provided: dict[str, float] = {}  # when it was said last, the oldest first
         self._values: dict[str, tuple[int, bytes]] = {}
-        self._on_behalf = 0
+        self._on_behalf: list[str] = []
         network.serve(PUT_VALUE, self._serve_put)
         for name in (GET_PROVIDERS, GET_VALUES):
             network.serve(name, functools.partial(self._serve_get, name))
@@ -68,7 +70,7 @@ class Lookup:
             del self._provided[oldest]
         guest = self._network.guest
         told = 0 if guest is None else await guest.provide(key)
-        self.heard_by = max(told, len(self._network.streams))
+        self.heard_by = max(told, len(self._network.streams) if self._network.addresses() else 0)
 
     async def providers(self, key: str) -> Sequence[Peer]:
         guest = self._network.guest
@@ -88,7 +90,7 @@ class Lookup:
         with contextlib.suppress(AgentWorldError):  # it is kept here too, if this is a key that the node keeps
             self._keep(key, value)
         guest = self._network.guest
-        taken = len(await self._ask_all(PUT_VALUE, request_body(key, value), seconds=_ASK_SECONDS))
+        taken = len(await self._ask_all(PUT_VALUE, request_body(key, value)))
         # A value that nobody takes may be an old one, and says nothing about the network.
         self.heard_by = max(taken, 0 if guest is None else await guest.put(key, value)) or self.heard_by
 
@@ -117,33 +119,37 @@ class Lookup:
     async def _serve_get(self, name: str, peer_id: str, payload: bytes) -> bytes:
         key, further = _parse(payload)
         found = self._own(name, key)
+        has_place = self._on_behalf.count(peer_id) < _ON_BEHALF
+        has_place &= peer_id in self._network.known or len(self._on_behalf) < _FOR_STRANGERS
         # A value that this node keeps is as new as those of its peers.
-        if further == _FURTHER and self._on_behalf < _ON_BEHALF and not (found and name == GET_VALUES):
-            self._on_behalf += 1
+        if further == _FURTHER and has_place and not (found and name == GET_VALUES):
+            self._on_behalf.append(peer_id)
             try:
                 found += await self._ask_around(name, key, asker=peer_id)
             finally:
-                self._on_behalf -= 1
-        sizes = itertools.accumulate(len(one) + 8 for one in found)
-        return encode_value([one for one, size in zip(found, sizes, strict=True) if size < _ANSWER_BYTES][:PROVIDERS])
+                self._on_behalf.remove(peer_id)
+        return b"".join(map(with_length, found[:PROVIDERS]))[:_ANSWER_BYTES]
 
     async def _ask_around(self, name: str, key: str, *, asker: str = "") -> list[bytes]:
-        """Returns what peers name. For an ``asker`` they ask no further, and have half the time."""
-        question = request_body(key, b"" if asker else _FURTHER)
-        answers = await self._ask_all(name, question, seconds=_ASK_SECONDS / (2 if asker else 1), but=asker)
+        """Returns what peers name."""
+        answers = await self._ask_all(name, request_body(key, b"" if asker else _FURTHER), asker=asker)
         return list(dict.fromkeys(in_turn(map(items_of, answers))))
 
-    async def _ask_all(self, name: str, payload: bytes, *, seconds: float, but: str = "") -> list[bytes]:
-        """Asks peers all at once, the known ones first, and returns the answers that came in time."""
+    async def _ask_all(self, name: str, payload: bytes, *, asker: str = "") -> list[bytes]:
+        """Asks peers all at once, the known ones first, and returns the answers that came in time.
+
+        For an ``asker`` they have half the time, and less room.
+        """
+        seconds, room = (_ASK_SECONDS / 2, _PASSED_BYTES) if asker else (_ASK_SECONDS, _ANSWER_BYTES)
 
         async def ask(peer_id: str) -> bytes | None:
             try:
-                return await self._network.request(peer_id, name, payload, timeout=seconds)
+                return (await self._network.request(peer_id, name, payload, timeout=seconds))[:room]
             except AgentWorldError as error:
                 logger.debug("asking %s for %s: %s", peer_id, name, error)
                 return None
 
-        peers = [peer_id for peer_id in self._network.streams if peer_id != but]
+        peers = [peer_id for peer_id in self._network.streams if peer_id != asker]
         peers.sort(key=lambda peer_id: (peer_id not in self._network.known, random.random()))  # noqa: S311
         return [answer for answer in await asyncio.gather(*map(ask, peers[:_ASKED])) if answer is not None]
 
@@ -165,13 +171,14 @@ def _parse(payload: bytes) -> tuple[str, bytes]:
 
 
 def items_of(answer: bytes) -> list[bytes]:
-    """Returns what an answer names; nothing where it does not parse, since it is a hint from anybody."""
-    try:
-        items = decode_value(answer, limit=_ANSWER_BYTES)
-    except AgentWorldError as error:
-        logger.debug("an answer of a lookup: %s", error)
-        return []
-    return [item for item in items[:PROVIDERS] if isinstance(item, bytes)] if isinstance(items, list) else []
+    """Returns what an answer names, as far as it parses: it is a hint from anybody, and may have been cut."""
+    items: list[bytes] = []
+    end = 0
+    with contextlib.suppress(FrameError):
+        while len(items) < PROVIDERS and (span := span_at(answer, end, most=_ANSWER_BYTES)) is not None:
+            start, end = span
+            items.append(answer[start:end])
+    return items
 
 
 def provider_of(item: bytes) -> Peer | None:

@@ -93,6 +93,7 @@ class TlsStream(Stream):
         """Set when it is of use, or never will be."""
         self._network = network
         self._expects = expects
+        self._unsettled = 0
         self._handshake: Handshake
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -129,6 +130,10 @@ class TlsStream(Stream):
             if self.is_ours:  # the other end tells its own when it has taken the stream
                 self.tell(Kind.TOPICS, self._network.inbox.topics())
         super().data_received(data)
+        if not self.settled.is_set():  # and so not counted among the strangers yet
+            self._unsettled += len(data)
+            if self._unsettled > 2 * _LINES_BYTES:
+                self.abort("it sends more than its topics")
 
     def take(self, message: Message) -> None:
         if message.kind is Kind.TOPICS:
@@ -188,7 +193,7 @@ class TlsNetwork:
         self.known: frozenset[str] = frozenset()
         self.discovery = Lookup(self)
         self._context, self.certificate = answering_context()
-        self._wants_guest, self._was_wanted = libp2p, False
+        self._wants_guest, self._lacks_libp2p = libp2p, False
         self._peers: tuple[Peer, ...] = ()
         self._banned: frozenset[str] = frozenset()
         self._connected: tuple[str, ...] = ()
@@ -215,6 +220,7 @@ class TlsNetwork:
             raise
         self._tasks = [in_background(self._accept_forever(one), name="accept") for one in self._listeners]
         self._tasks.append(in_background(self._check_forever(), name="check-streams"))
+        self._tasks.append(in_background(self._follow_forever(), name="follow-libp2p"))
         self._dial_peers()
 
     async def stop(self) -> None:
@@ -226,7 +232,7 @@ class TlsNetwork:
         for closing in (*listeners, *self.streams.values()):
             closing.close()
         self.inbox.detach()
-        await self._follow_wish()
+        await self._send_guest_away()
         await self.server.close()
         await asyncio.sleep(0)  # in which the loop closes the sockets
 
@@ -317,11 +323,12 @@ class TlsNetwork:
             return
 
         def pass_on() -> None:
-            # Author and giver have told their neighbours, as this node does now.
-            tellers = {envelope.author, giver}
-            told = tellers.union(*(self.streams[one].neighbours for one in tellers if one in self.streams))
-            others = [one for one in self.streams.values() if one.peer_id not in told]
-            self._give(Kind.SIGNED, envelope.topic, data, [one for one in others if tellers.isdisjoint(one.neighbours)])
+            # A member has told its neighbours. What others say counts as told by who gave it, who could lie about
+            # that: so never for the word of a member.
+            source = envelope.author if envelope.author in self.known else giver
+            told = {envelope.author, giver, *(self.streams[source].neighbours if source in self.streams else ())}
+            others = [one for one in self.streams.values() if one.peer_id not in told and source not in one.neighbours]
+            self._give(Kind.SIGNED, envelope.topic, data, others)
             if self.guest is not None and not self.guest.pass_on(data, giver=giver):
                 self.counts.add("dropped_gossip")
 
@@ -354,18 +361,14 @@ class TlsNetwork:
         """Returns a dialer for one kind of connections."""
         return Dialer(self.peer_id, dial, connected=connected, reached=self.connected, counters=self.counts)
 
-    def changed(self, peer_id: str) -> None:
-        """A connection with this peer has come or gone."""
+    def changed(self, peer_id: str, dialer: Dialer) -> None:
+        """A connection with this peer has come or gone, of the kind that a dialer makes."""
         self._connected = tuple(sorted({*self.streams, *(self.guest.streams if self.guest else ())}))
-        for dialer in self._dialers():
-            dialer.changed(peer_id)
+        dialer.changed(peer_id)
         self._tell_neighbours()
 
-    def _dialers(self) -> list[Dialer]:
-        return [self._dialer, *([self.guest.dialer] if self.guest else [])] if self._listeners else []
-
     def _dial_peers(self) -> None:
-        for dialer in self._dialers():
+        for dialer in [self._dialer, *([self.guest.dialer] if self.guest else [])] if self._listeners else []:
             dialer.set_peers([peer for peer in self._peers if peer.peer_id not in self._banned])
         self._tell_neighbours()
 
@@ -385,31 +388,39 @@ class TlsNetwork:
                 stream.check()
             if self.guest is not None:
                 self.guest.check()
+
+    async def _follow_forever(self) -> None:
+        while True:
+            await rest(CHECK_SECONDS)
             try:
                 await self._follow_wish()
             except AgentWorldError as error:
-                logger.warning("libp2p is not spoken: %s", error)
+                logger.warning("%s; it is tried again", error)
 
     async def _follow_wish(self) -> None:
-        """Takes libp2p in, or sends it away."""
-        is_wanted = bool(self._listeners) and self._wants_guest()
-        was_wanted, self._was_wanted = self._was_wanted, is_wanted
-        if is_wanted and self.guest is None and (notice := libp2p_notice()):
-            if not was_wanted:
-                logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", notice)
-        elif is_wanted and self.guest is None:
-            from agentworld_node.network.libp2p import Guest
-
+        """Takes libp2p in, or sends it away; raises NotAvailable when it does not start."""
+        if not self._wants_guest():
+            await self._send_guest_away()
+        elif self.guest is None and not self._lacks_libp2p:
+            try:
+                from agentworld_node.network.libp2p import Guest
+            except ImportError as error:
+                self._lacks_libp2p = True
+                why = libp2p_notice() or f"libp2p cannot be imported: {error}"
+                logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", why)
+                return
             self.guest = Guest(self)
             try:
                 await self.guest.start()
-            except BaseException:
-                self.guest = None
+            except AgentWorldError:
+                await self._send_guest_away()
                 raise
             self._dial_peers()
-        elif not is_wanted and self.guest is not None:
-            await self.guest.stop()
-            self.guest = None
+
+    async def _send_guest_away(self) -> None:
+        guest, self.guest = self.guest, None
+        if guest is not None:
+            await guest.stop()
 
     # TLS streams.
 
@@ -435,14 +446,14 @@ class TlsNetwork:
         if first is not None:
             self.counts.add("connections_closed")
             first.abort("the peer has a newer one")
-        self.changed(peer_id)
+        self.changed(peer_id, self._dialer)
 
     def closed(self, stream: TlsStream) -> None:
         """A stream is gone."""
         if self.streams.get(stream.peer_id) is stream:
             del self.streams[stream.peer_id]
             self.counts.add("connections_closed")
-            self.changed(stream.peer_id)
+            self.changed(stream.peer_id, self._dialer)
 
     async def _dial(self, ip: str, port: int, peer_id: str) -> str:
         stream, loop = TlsStream(self, expects=peer_id), asyncio.get_running_loop()
@@ -453,8 +464,12 @@ class TlsNetwork:
 
     async def _accept_forever(self, listener: socket.socket) -> None:
         while True:
+            await _readable(listener)  # the loop's own accept loses a connection when it is cancelled
             try:
-                connection, (host, *_) = await asyncio.get_running_loop().sock_accept(listener)
+                connection, (host, *_) = listener.accept()
+                connection.setblocking(False)
+            except (BlockingIOError, ConnectionAbortedError):
+                continue
             except OSError as error:  # too many open files, mostly
                 logger.warning("a connection of a peer cannot be taken: %s", reason_of(error))
                 await asyncio.sleep(1)
@@ -468,13 +483,13 @@ class TlsNetwork:
                 task.add_done_callback(lambda _, left=connection: left.close())  # type: ignore[misc]
                 self._opening[task] = host
                 task.add_done_callback(self._opening.pop)
-            await asyncio.sleep(0)  # a flood of connections must not keep the loop to itself
 
     async def _accept(self, connection: socket.socket) -> None:
         loop, stream = asyncio.get_running_loop(), TlsStream(self)
         try:
             async with asyncio.timeout(_OPEN_SECONDS):
-                if await _first_byte(connection) == FIRST_BYTE:
+                await _readable(connection)
+                if connection.recv(1, socket.MSG_PEEK) == FIRST_BYTE:
                     own = socket.socket(fileno=connection.detach())
                     await _open(stream, loop.connect_accepted_socket(lambda: stream, own, ssl=self._context))
                 elif self.guest is not None:
@@ -495,15 +510,13 @@ async def _open(stream: TlsStream, securing: Awaitable[object]) -> None:
         raise PeerUnavailable("the other end is not who was dialled, speaks no TLS streams, or refuses this node")
 
 
-async def _first_byte(connection: socket.socket) -> bytes:
-    """Returns the first byte that comes, and leaves it there."""
+async def _readable(connection: socket.socket) -> None:
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(connection.fileno(), readable.set)
     try:
         await readable.wait()
     finally:
         loop.remove_reader(connection.fileno())
-    return connection.recv(1, socket.MSG_PEEK)
 
 
 def _listen(host: str, port: int) -> socket.socket:

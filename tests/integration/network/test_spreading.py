@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import sys
 from collections.abc import AsyncIterator
 from functools import partial
 
@@ -185,6 +186,7 @@ async def test_a_node_without_the_package_says_so_once_and_goes_on(
     nets: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("agentworld_client.extras.find_spec", lambda _name: None)
+    monkeypatch.setitem(sys.modules, "agentworld_node.network.libp2p", None)
     one, two = nets.make(kind="both"), nets.make(kind="tls")
     for network in (one, two):
         await network.start()

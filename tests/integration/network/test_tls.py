@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from agentworld_core.codec import encode_value
 from agentworld_node.network import handshake, lookup, stream, tls
+from agentworld_node.network.envelopes import with_length
 from agentworld_node.network.frames import PIECE, Kind, request_body
-from agentworld_node.network.port import Limits, Peer, RequestFailed
+from agentworld_node.network.port import Limits, Peer, PeerUnavailable, RequestFailed
 from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group
 
 
@@ -102,11 +102,12 @@ async def test_hosts_that_say_nothing_keep_nobody_else_out(nets: Group, monkeypa
     await gate.start()
     await member.start()
     with contextlib.ExitStack() as silent:
-        for host, opening in (("127.0.0.2", 4), ("127.0.0.3", 8), ("127.0.0.4", 8)):
-            for _ in range(6):
-                silent.enter_context(socket.create_connection(("127.0.0.1", gate.port), source_address=(host, 0)))
-            await eventually(lambda host=host: [*gate._opening.values()].count(host) == 4)
-            await eventually(lambda opening=opening: len(gate._opening) == opening)
+        for host in ("127.0.0.2", "127.0.0.3", "127.0.0.4"):
+            address = {"address": ("127.0.0.1", gate.port), "source_address": (host, 0)}
+            *_, last = [silent.enter_context(socket.create_connection(**address)) for _ in range(5)]
+            last.setblocking(False)
+            assert await asyncio.get_running_loop().sock_recv(last, 1) == b""  # one too many of this host
+        await eventually(lambda: sorted(gate._opening.values()) == ["127.0.0.3"] * 4 + ["127.0.0.4"] * 4)
         member.set_peers([nets.peer(gate)])
         assert await ask_until(member, gate.peer_id, b"in") == b"in"
 
@@ -184,10 +185,10 @@ async def test_a_node_that_is_given_its_own_address_does_not_connect_with_itself
 
 async def test_nobody_fills_the_list_of_providers_alone_and_nonsense_is_passed_over(nets: Group) -> None:
     seeker, honest, liar, fool = await nets.mesh(4)
-    lies = [b"no id 127.0.0.1:1", f"{honest.peer_id} nowhere".encode(), 7]
+    lies = [b"no id 127.0.0.1:1", f"{honest.peer_id} nowhere".encode()]
     lies += [f"{nets.make().peer_id} 127.0.0.1:1".encode() for _ in range(100)]
-    liar.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, encode_value(lies)))
-    fool.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, b"\xff"))
+    liar.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, b"".join(map(with_length, lies))))
+    fool.serve(lookup.GET_PROVIDERS, lambda *_: asyncio.sleep(0, bytes(8_000_000)))
     await honest.discovery.provide("key")
     found = await seeker.discovery.providers("key")
     assert nets.peer(honest) in found[:3]
@@ -203,7 +204,7 @@ async def test_strangers_who_ask_around_do_not_use_up_the_requests_between_membe
     async def slow(*_: object) -> bytes:
         waiting.append(asyncio.Event())
         await waiting[-1].wait()
-        return encode_value([])
+        return b""
 
     member.serve(lookup.GET_PROVIDERS, slow)
     await stranger.start()
@@ -215,3 +216,30 @@ async def test_strangers_who_ask_around_do_not_use_up_the_requests_between_membe
     for event in waiting:
         event.set()
     assert await asyncio.gather(*asking) == [[]] * 50
+
+
+async def test_who_sends_long_frames_before_its_topics_is_not_listened_to(nets: Group, monkeypatch) -> None:
+    one, two = nets.make(), nets.make()
+    await one.start()
+    await two.start()
+    pieces = frame(Kind.TOPICS | 0x80, bytes(PIECE))
+    monkeypatch.setattr(tls.TlsStream, "tell", lambda stream, *_: stream._transport.write(pieces))
+    with pytest.raises(PeerUnavailable):
+        await two._dial("127.0.0.1", one.port, one.peer_id)
+    assert one.counters()["connections_aborted"] == 1
+
+
+async def test_a_giver_that_lies_about_its_neighbours_keeps_a_members_word_from_nobody(nets: Group) -> None:
+    author, liar, between, far = (nets.make() for _ in range(4))
+    got = []
+    between.subscribe(TOPIC, lambda *_: None)
+    far.subscribe(TOPIC, lambda *message: got.append(message))
+    between.admit([author.peer_id, far.peer_id], banned=())
+    for network in (between, liar, far):
+        await network.start()
+        network.set_peers([nets.peer(between)])
+    await eventually(lambda: len(between.streams) == 2 and bool(liar.streams))
+    liar.streams[between.peer_id].tell(Kind.NEIGHBOURS, [far.peer_id])
+    await eventually(lambda: between.streams[liar.peer_id].neighbours == {far.peer_id})
+    liar.streams[between.peer_id].give(Kind.SIGNED, author.envelopes.make(TOPIC, b"vote"), lane=TOPIC)
+    await eventually(lambda: got == [(author.peer_id, b"vote")])

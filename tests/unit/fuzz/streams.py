@@ -7,10 +7,9 @@ from collections.abc import Callable, Iterator
 from google.protobuf.message import DecodeError
 from libp2p.pubsub.pb import rpc_pb2
 
-from agentworld_core.codec import encode_value
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.network.envelopes import Envelope, Envelopes, span_at
+from agentworld_node.network.envelopes import Envelope, Envelopes, span_at, with_length
 from agentworld_node.network.frames import (
     FrameError,
     FrameReader,
@@ -55,7 +54,7 @@ def frame_decoders(payload: bytes) -> Iterator[Taken]:
     yield "gossip", (rpc, rpc + rpc), take_rpc, (FrameError, DecodeError)
     yield from _handshakes(author, reader)
     yield "topics of a peer", (b"aw.aurora.head\naw.aurora.action",), _take_lines, (FrameError,)
-    providers = encode_value([f"{original.author} 10.0.0.1:4001 [::1]:1".encode(), b"x"])
+    providers = with_length(f"{original.author} 10.0.0.1:4001 [::1]:1".encode()) + with_length(b"x")
     yield "answer of a lookup", (providers,), _take_providers, ()
 
 

@@ -25,7 +25,7 @@ from agentworld_node.network.stream import Stream
 logger = logging.getLogger(__name__)
 
 PROTOCOL = TProtocol(PROTOCOL_PREFIX)
-_READ_BYTES = 64 * 1024
+_READ_BYTES = 256 * 1024
 _OPEN_SECONDS = 9.0
 _REOPEN_SECONDS = 2.0
 

@@ -13,7 +13,7 @@ import logging
 import random
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 import trio
 from google.protobuf.message import DecodeError
@@ -28,6 +28,7 @@ from libp2p.pubsub.rpc_queue import RpcQueue
 
 from agentworld_node.network.envelopes import RecentIds, span_at, with_length
 from agentworld_node.network.frames import FrameError
+from agentworld_node.network.libp2p.loops import Loops
 from agentworld_node.network.libp2p.swarm import bare_stream
 from agentworld_node.network.serving import Counters
 
@@ -35,15 +36,15 @@ logger = logging.getLogger(__name__)
 
 PROTOCOL = TProtocol("/meshsub/1.1.0")
 RPC_BYTES = 1024 * 1024
-_READ_BYTES = 64 * 1024
+_READ_BYTES = 256 * 1024
 _TOGETHER = 32 * 1024  # short RPCs that wait share a write
 _CACHE_BYTES = 32 * 1024 * 1024
 _CONTROL_ENTRIES = 512  # in one RPC, and message ids in one IHAVE
 _WANTED = 64  # messages that one IWANT gets
 _TELL_SECONDS = (0.25, 0.5)  # a peer gets a message from its author sooner than it hears of it from others
 
-Deliver = Callable[[bytes, str], Awaitable[None]]
-"""Takes a message, unchecked, and the peer that has given it."""
+Deliver = Callable[[bytes, str], None]
+"""Takes, on the node's loop, a message that is not checked, and the peer that has given it."""
 Abort = Callable[[IMuxedConn], object]
 
 
@@ -186,7 +187,7 @@ class GuardedPubsub(Pubsub):
         router: LeanGossip,
         *,
         seen: RecentIds,
-        counters: Counters,
+        loops: Loops,
         deliver: Deliver,
         abort: Abort,
     ):
@@ -194,7 +195,8 @@ class GuardedPubsub(Pubsub):
         # The stock cache sweeps in a thread of its own and has no bound.
         self.seen_messages.stop()
         self.seen_messages = seen  # type: ignore[assignment]
-        self._counters = counters
+        self._seen = seen
+        self._loops = loops
         self._deliver = deliver
         self._abort = abort
 
@@ -226,7 +228,7 @@ class GuardedPubsub(Pubsub):
             await self._read(stream)
         except Exception as error:  # noqa: BLE001 - libp2p has no common base for the ways in which a stream breaks
             if isinstance(error, FrameError):
-                self._counters.add("malformed")
+                self._loops.add("malformed")
             logger.debug("gossip from %s ended: %r", stream.muxed_conn.peer_id, error)
         self._abort(stream.muxed_conn)
 
@@ -241,6 +243,8 @@ class GuardedPubsub(Pubsub):
                 start, position = frame
                 await self._take(forwarder, bytes(memoryview(buffer)[start:position]))
             del buffer[:position]
+            if position:
+                await self._loops.in_node(bool)  # a peer is read no faster than the node takes its messages
 
     async def _take(self, forwarder: ID, data: bytes) -> None:
         rpc = rpc_pb2.RPC()
@@ -258,8 +262,10 @@ class GuardedPubsub(Pubsub):
             await self.router.handle_rpc(rpc, forwarder)
 
     async def push_msg(self, msg_forwarder: ID, msg: rpc_pb2.Message) -> None:
-        if len(msg.topicIDs) != 1 or msg.topicIDs[0] in self.topic_ids:
-            await self._deliver(msg.SerializeToString(), peer_id_text(msg_forwarder.to_bytes()))
+        if self._seen.has(msg.from_id + msg.seqno):
+            self._loops.add("duplicates")
+        elif len(msg.topicIDs) != 1 or msg.topicIDs[0] in self.topic_ids:
+            self._loops.to_node(self._deliver, msg.SerializeToString(), peer_id_text(msg_forwarder.to_bytes()))
 
     async def write_msg(self, stream: INetStream, rpc_msg: rpc_pb2.RPC) -> bool:
         # Into the queue like everything else: two writers would mix the pieces of large messages.

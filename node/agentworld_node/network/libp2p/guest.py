@@ -73,11 +73,8 @@ class Guest:
         try:
             async with asyncio.timeout(_START_SECONDS):
                 await self._ready
-        except BaseException as error:
-            await self.stop()
-            if isinstance(error, Exception):
-                raise NotAvailable(f"libp2p did not start: {error!r}") from error
-            raise
+        except Exception as error:
+            raise NotAvailable(f"libp2p did not start: {error!r}") from error
 
     async def stop(self) -> None:
         """Ends within seconds, leaving no thread or socket."""
@@ -173,7 +170,7 @@ class Guest:
             stream.close()
         elif Kind.VALUE in stream.takes:
             self.streams[stream.peer_id] = stream
-            self.network.changed(stream.peer_id)
+            self.network.changed(stream.peer_id, self.dialer)
 
     def closed(self, peer_id: str) -> None:
         """Forgets the connection with a peer, and ends it if it is still there."""
@@ -182,7 +179,7 @@ class Guest:
             self._post(lambda session: session.abort(muxed_conn))
         if (stream := self.streams.pop(peer_id, None)) is not None:
             stream.close()
-            self.network.changed(peer_id)
+            self.network.changed(peer_id, self.dialer)
 
     def take(self, message: bytes, giver: str) -> None:
         """Takes an envelope that gossipsub has brought."""
@@ -225,7 +222,7 @@ class Guest:
                     trio.run(self._run_session)
                 except Exception as error:
                     if not self._ready.done():
-                        self.loops.to_node(self._ready.set_exception, error)
+                        self.loops.to_node(lambda why: self._ready.done() or self._ready.set_exception(why), error)
                         return
                     self.loops.add("host_failures")
                     logger.exception("the libp2p host broke down and is started again")
@@ -272,8 +269,8 @@ class Session:
             self._host,
             self._router,
             seen=network.envelopes.seen,
-            counters=loops,
-            deliver=lambda message, giver: loops.in_node(guest.take, message, giver),
+            loops=loops,
+            deliver=guest.take,
             abort=self._swarm.abort_muxed,
         )
 

@@ -200,7 +200,9 @@ class _DialingHost:
                 self._swarm.unblock_peer(peer_id)
                 host, port = split_address(address)
                 found = resolve(host, from_afar=self._swarm.has_far_peers())
-                for ip in (await trio.to_thread.run_sync(found.result, abandon_on_cancel=True))[:1]:
+                while not found.done():  # noqa: ASYNC110 - a thread that waited for it would outlive the host
+                    await trio.sleep(0.01)
+                for ip in found.result()[:1]:
                     await self._swarm.dial_addr(tcp(ip, port), peer_id)
 
 

@@ -53,7 +53,7 @@ _CLOSE_SECONDS = 4.0
 _MOST_STREAMS = 256
 
 ANYBODY = ID(PEER_PREFIX + bytes(32))
-"""The id to dial for whoever answers; no key has it."""
+"""The id to dial for whoever answers; no node's key has it."""
 
 Changed = Callable[[INetConn, bool], None]
 """Is called for each connection that opens (True) or closes (False)."""
