@@ -20,7 +20,7 @@ from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.network.port import Limits
 from agentworld_node.sync import blocks, finding, signed_set
 
-DHT, GOSSIP, HTTP = "Value of the DHT", "gossip", "HTTP"
+DHT, GOSSIP, HTTP = "Value of a lookup", "gossip", "HTTP"
 ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"
 
 

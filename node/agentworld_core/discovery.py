@@ -1,4 +1,4 @@
-"""What nodes say about a world in a distributed hash table (DHT): its head, and who has which blocks.
+"""What nodes say about a world for others to look up: its head, and who has which blocks.
 
 All of it is a hint from anybody. A head proves itself by its certificate, and who provides blocks is believed when the
 blocks are there. A proven head stays true, so a late one does no harm: the greatest height counts.
@@ -18,7 +18,7 @@ BLOCKS_PER_KEY = 256
 
 
 def proven_height(head: WorldHeadAnnounce, directory: Callable[[int], Directory | None]) -> int:
-    """Returns the height of a head from the DHT; raises a typed error unless a quorum of its epoch committed it.
+    """Returns the height of a head from a lookup; raises a typed error unless a quorum of its epoch committed it.
 
     ``directory`` returns that of an epoch, None for an unknown one.
     """

@@ -41,7 +41,7 @@ def peers_document(node: Node) -> dict[str, Any]:
 
 
 async def providers_document(node: Node, content_hash: str) -> dict[str, Any]:
-    """Returns who has a blob or a block: peers that have proved it, and others that say so on the DHT."""
+    """Returns who has a blob or a block: peers that have proved it, and others that say so."""
     world_id, names = node.config.world_id, _names(node)
     answers = await node.content.holders(content_hash)
     height = node.ledger.height_of(content_hash)

@@ -471,7 +471,7 @@ async def peers(request: web.Request) -> web.Response:
 
 
 async def providers(request: web.Request) -> web.Response:
-    """Returns which nodes have the content of an id, as the connected peers and the DHT say."""
+    """Returns which nodes have the content of an id, as the connected peers and lookups say."""
     content_hash = check_hash(request.match_info["hash"], field="hash")
     with request.app[LIMITS].lookup(request):
         return web.json_response(await providers_document(request.app[NODE], content_hash))

@@ -61,7 +61,7 @@ async def providers(
 ) -> Answer:
     """Show which nodes hold a block, module or other blob. Exit code 1 when none does.
 
-    The node behind the gateway asks its peers for the content itself, and the DHT for further nodes with a block or a
+    The node behind the gateway asks its peers for the content itself, and looks for further nodes with a block or a
     snapshot.
     """
     content_hash = typed_hash(content_hash, field="HASH")
@@ -73,7 +73,7 @@ async def providers(
 
 def _print_providers(found: Mapping[str, Any]) -> None:
     rows = [[found["node_id"], "has it"]] if found["has_it"] else []
-    rows += [[_name(peer), "has it" if peer["proved"] else "says so on the DHT"] for peer in found["providers"]]
+    rows += [[_name(peer), "has it" if peer["proved"] else "says so"] for peer in found["providers"]]
     print_rows(
         ["Node", "Answer"], rows, empty=f"no node has it: {found['node_id']} and {found['asked']} peers were asked"
     )
@@ -136,7 +136,7 @@ def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
             says = f"the {queue} queue has dropped {count} messages of {found['messages']}"
             yield Finding(says, "give this node more processor time, or a faster network")
     if connected and found["discovery"]["heard_by"] == 0:
-        yield Finding("no peer takes part in the DHT, so only listed peers are found", "update the other nodes")
+        yield Finding("no peer takes part in lookups, so only listed peers are found", "update the other nodes")
 
 
 async def _client(node: str | None, gateway: str, *, seconds: float = ANSWER_SECONDS) -> GatewayClient:

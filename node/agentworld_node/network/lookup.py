@@ -13,17 +13,15 @@ import itertools
 import logging
 import random
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Protocol, TypeVar
 
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import check_peer_id, protocol
 from agentworld_node.network.envelopes import span_at, with_length
 from agentworld_node.network.frames import FrameError, parse_request, request_body
+from agentworld_node.network.host import Host
 from agentworld_node.network.port import NumberOf, Peer
-
-if TYPE_CHECKING:
-    from agentworld_node.network.tls import TlsNetwork
 
 logger = logging.getLogger(__name__)
 
@@ -45,13 +43,23 @@ _FURTHER = b"\1"
 T = TypeVar("T")
 
 
-class Lookup:
-    """Implements the Discovery port. It also tells and asks the DHT while its network has libp2p as a guest."""
+class Dht(Protocol):
+    """A distributed hash table, as in the Discovery port; to tell returns how many nodes have taken it."""
 
-    def __init__(self, network: TlsNetwork):
+    async def provide(self, key: str) -> int: ...
+    async def providers(self, key: str) -> Sequence[Peer]: ...
+    async def put(self, key: str, value: bytes) -> int: ...
+    async def get(self, key: str) -> Sequence[bytes]: ...
+
+
+class Lookup:
+    """Implements the Discovery port. It also tells and asks the DHT while its network has libp2p as a dht."""
+
+    def __init__(self, network: Host, dht: Callable[[], Dht | None]):
         self.heard_by: int | None = None
         self.kept: dict[str, NumberOf] = {}
         self._network = network
+        self._dht = dht
         self._provided: dict[str, float] = {}  # when it was said last, the oldest first
         self._values: dict[str, tuple[int, bytes]] = {}
         self._on_behalf: list[str] = []
@@ -68,15 +76,15 @@ class Lookup:
         self._provided[key] = now
         while now - self._provided[oldest := next(iter(self._provided))] > _PROVIDED_SECONDS:
             del self._provided[oldest]
-        guest = self._network.guest
-        told = 0 if guest is None else await guest.provide(key)
+        dht = self._dht()
+        told = 0 if dht is None else await dht.provide(key)
         self.heard_by = max(told, len(self._network.streams) if self._network.addresses() else 0)
 
     async def providers(self, key: str) -> Sequence[Peer]:
-        guest = self._network.guest
+        dht = self._dht()
         from_afar = self._network.has_far_peers()  # who answers may be gone afterwards
         named, in_dht = await asyncio.gather(
-            self._ask_around(GET_PROVIDERS, key), guest.providers(key) if guest else _none()
+            self._ask_around(GET_PROVIDERS, key), dht.providers(key) if dht else _none()
         )
         from_afar = from_afar or self._network.has_far_peers()
         found: dict[str, tuple[str, ...]] = {}
@@ -89,14 +97,14 @@ class Lookup:
     async def put(self, key: str, value: bytes) -> None:
         with contextlib.suppress(AgentWorldError):  # it is kept here too, if this is a key that the node keeps
             self._keep(key, value)
-        guest = self._network.guest
+        dht = self._dht()
         taken = len(await self._ask_all(PUT_VALUE, request_body(key, value)))
         # A value that nobody takes may be an old one, and says nothing about the network.
-        self.heard_by = max(taken, 0 if guest is None else await guest.put(key, value)) or self.heard_by
+        self.heard_by = max(taken, 0 if dht is None else await dht.put(key, value)) or self.heard_by
 
     async def get(self, key: str) -> Sequence[bytes]:
-        guest = self._network.guest
-        asked, in_dht = await asyncio.gather(self._ask_around(GET_VALUES, key), guest.get(key) if guest else _none())
+        dht = self._dht()
+        asked, in_dht = await asyncio.gather(self._ask_around(GET_VALUES, key), dht.get(key) if dht else _none())
         return list(dict.fromkeys([*self._own(GET_VALUES, key), *asked, *in_dht]))
 
     def _keep(self, key: str, value: bytes) -> None:

@@ -174,7 +174,7 @@ def lines_of(body: bytes) -> frozenset[str]:
 
 
 class TlsNetwork:
-    """A node on the network; implements the Network port. It has libp2p as a guest while ``libp2p`` says so."""
+    """A node on the network; implements Network and Host. It has libp2p as a guest while ``libp2p`` says so."""
 
     def __init__(self, config: NetworkConfig, *, limits: Limits | None = None, libp2p: Callable[[], bool] = bool):
         if len(config.seed) != 32:
@@ -191,7 +191,7 @@ class TlsNetwork:
         self.streams: dict[str, TlsStream] = {}
         self.guest: Guest | None = None
         self.known: frozenset[str] = frozenset()
-        self.discovery = Lookup(self)
+        self.discovery = Lookup(self, lambda: self.guest)
         self._context, self.certificate = answering_context()
         self._wants_guest, self._lacks_libp2p = libp2p, False
         self._peers: tuple[Peer, ...] = ()
@@ -229,8 +229,10 @@ class TlsNetwork:
         for task in tasks:
             task.cancel()
         await asyncio.gather(self._dialer.stop(), *tasks, return_exceptions=True)
-        for closing in (*listeners, *self.streams.values()):
-            closing.close()
+        for listener in listeners:
+            listener.close()
+        for stream in [*self.streams.values()]:
+            stream.close()
         self.inbox.detach()
         await self._send_guest_away()
         await self.server.close()
@@ -268,7 +270,7 @@ class TlsNetwork:
     async def request(self, peer_id: str, protocol: str, payload: bytes, *, timeout: float) -> bytes:  # noqa: ASYNC109
         if len(payload) > self.limits.request_bytes:
             raise TooLarge(f"a request has {len(payload)} bytes, more than {self.limits.request_bytes}")
-        stream = self.streams.get(peer_id) or (self.guest and self.guest.streams.get(peer_id))
+        stream = self.streams.get(peer_id) or (self.guest.streams.get(peer_id) if self.guest else None)
         self.counts.add("requests_sent")
         try:
             if stream is None:
@@ -312,7 +314,6 @@ class TlsNetwork:
     # Gossip.
 
     def take_signed(self, data: bytes, *, giver: str, is_proven: bool) -> None:
-        """Takes an envelope, and passes it on once its subscribers have taken it."""
         try:
             envelope = self.envelopes.open(data, giver=giver if is_proven else "")
         except FrameError:
@@ -342,27 +343,22 @@ class TlsNetwork:
     # Connections, of both kinds.
 
     def addresses(self) -> tuple[str, ...]:
-        """Returns the ``host:port`` at which others can dial this node, as far as it knows."""
         host = self.config.listen_host
         return self.config.announce or (() if listens_on_all(host) else (host_port(host, self.port),))
 
     def has_far_peers(self) -> bool:
-        """True unless all peers are on this machine or link, so that such addresses mean the same to all of them."""
         hosts = [stream.host for stream in self.streams.values()] + (self.guest.hosts() if self.guest else [])
         return not all(host and is_local(host) for host in hosts)
 
     def refuses(self, peer_id: str, *, is_ours: bool) -> bool:
-        """True for a peer that is banned, and for one stranger too many that this node has not dialled."""
         strangers = {*self._connected} - self.known - {peer_id}
         is_too_many = not is_ours and peer_id not in self.known and len(strangers) >= self.limits.strangers
         return peer_id in self._banned or is_too_many or not self._listeners
 
     def dialer_for(self, dial: Dial, connected: Container[str]) -> Dialer:
-        """Returns a dialer for one kind of connections."""
         return Dialer(self.peer_id, dial, connected=connected, reached=self.connected, counters=self.counts)
 
     def changed(self, peer_id: str, dialer: Dialer) -> None:
-        """A connection with this peer has come or gone, of the kind that a dialer makes."""
         self._connected = tuple(sorted({*self.streams, *(self.guest.streams if self.guest else ())}))
         dialer.changed(peer_id)
         self._tell_neighbours()
@@ -409,7 +405,7 @@ class TlsNetwork:
                 why = libp2p_notice() or f"libp2p cannot be imported: {error}"
                 logger.warning("nodes of earlier releases and programs on libp2p cannot reach this node: %s", why)
                 return
-            self.guest = Guest(self)
+            self.guest = Guest(self, self.discovery.kept)
             try:
                 await self.guest.start()
             except AgentWorldError:

@@ -120,7 +120,7 @@ class PeerFinder:
                     await self._restore_directories()
                 self.sync.notice_decided(proven_height(head, self._directory))
             except AgentWorldError as error:
-                log.debug("a head from the DHT: %s", error)
+                log.debug("a head from a lookup: %s", error)
         found = await self._providers(self._lacking() or self.ledger.height + 1)
         self._connect(self._listed, found)  # the list may have changed meanwhile
 
@@ -146,7 +146,7 @@ class PeerFinder:
         self._useless |= {peer.peer_id for peer in self._found if is_stuck or peer.peer_id not in connected}
         self._wanted = wanted
         found = await self._lookups.providers(key_of_block(self._world_id, wanted), useless=self._useless)
-        # Nobody may have said yet that it has the next blocks, and the DHT is reached only over those found before.
+        # Nobody may have said yet that it has the next blocks, and others are reached only over those found before.
         named = {peer.peer_id: peer for peer in (*self._found, *found) if peer in found or peer.peer_id in connected}
         self._useless &= named.keys()
         if len(self._useless) == len(named):
@@ -233,7 +233,7 @@ class PeerFinder:
                 if len(epochs) >= max(len(self._restored), len(self.ledger.chain.directories)):
                     self._restored = await self.restore([one.content_hash for one in epochs])
             except AgentWorldError as error:
-                log.debug("directories from the DHT: %s", error)
+                log.debug("directories from a lookup: %s", error)
 
     async def _provide_forever(self) -> None:
         while True:

@@ -6,9 +6,9 @@ import asyncio
 import logging
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import trio
 from libp2p.abc import IMuxedConn, INetConn
@@ -22,17 +22,15 @@ from libp2p.tools.anyio_service.api import ManagerAPI
 
 from agentworld_core.errors import NotAvailable
 from agentworld_node.network.frames import Kind
+from agentworld_node.network.host import Host
 from agentworld_node.network.libp2p import tuning
 from agentworld_node.network.libp2p.channels import PROTOCOL, Channels, Pipe
 from agentworld_node.network.libp2p.gossip import GuardedPubsub, LeanGossip
 from agentworld_node.network.libp2p.kademlia import Kademlia
 from agentworld_node.network.libp2p.loops import Loops
 from agentworld_node.network.libp2p.swarm import ANYBODY, make_swarm, tcp
-from agentworld_node.network.port import Peer, PeerUnavailable, split_address
+from agentworld_node.network.port import NumberOf, Peer, PeerUnavailable, split_address
 from agentworld_node.network.stream import ANSWERED, ASKED, QUIET_SECONDS, Stream
-
-if TYPE_CHECKING:
-    from agentworld_node.network.tls import TlsNetwork
 
 logger = logging.getLogger(__name__)
 
@@ -51,8 +49,9 @@ T = TypeVar("T")
 class Guest:
     """libp2p on a network's port. Its methods are called on the node's loop, which alone decides about peers."""
 
-    def __init__(self, network: TlsNetwork):
+    def __init__(self, network: Host, kept: Mapping[str, NumberOf]):
         self.network = network
+        self.kept = kept
         self.loops = Loops(network.counts)
         self.topics = network.inbox.topics()
         self.streams: dict[str, Stream] = {}
@@ -132,7 +131,7 @@ class Guest:
         """Returns the IP addresses of the peers, empty where one is not known."""
         return [*self._hosts.values()]
 
-    # The DHT, as in the Discovery port; to tell returns how many nodes have taken it.
+    # The DHT.
 
     async def provide(self, key: str) -> int:
         return await self._run(lambda session: session.kademlia.provide(key), 0, _DISCOVERY_SECONDS)
@@ -208,7 +207,7 @@ class Guest:
             except Exception as error:  # Whatever it is, it must not end the session.
                 logger.debug("libp2p failed: %r", error, exc_info=True)
             finally:
-                self.loops.to_node(lambda: future.done() or future.set_result(outcome))
+                self.loops.to_node(_settle, future, outcome)
 
         if not self._post(lambda session: session.start_soon(run, session)):
             return otherwise
@@ -222,7 +221,7 @@ class Guest:
                     trio.run(self._run_session)
                 except Exception as error:
                     if not self._ready.done():
-                        self.loops.to_node(lambda why: self._ready.done() or self._ready.set_exception(why), error)
+                        self.loops.to_node(_settle, self._ready, error)
                         return
                     self.loops.add("host_failures")
                     logger.exception("the libp2p host broke down and is started again")
@@ -235,7 +234,7 @@ class Guest:
 
         def started() -> None:
             self.loops.token, self._session = trio.lowlevel.current_trio_token(), session
-            self.loops.to_node(lambda: self._ready.done() or self._ready.set_result(None))
+            self.loops.to_node(_settle, self._ready, None)
             if self._stopping.is_set():
                 session.stop()
 
@@ -244,6 +243,15 @@ class Guest:
         finally:
             self._session = self.loops.token = None
             self.loops.to_node(self._lose_all)
+
+
+def _settle(future: asyncio.Future[Any], outcome: object) -> None:
+    if future.done():
+        return
+    if isinstance(outcome, Exception):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)
 
 
 class Session:
@@ -258,12 +266,12 @@ class Session:
         self._nursery: trio.Nursery
         self._channels: Channels
         tuning.apply()
-        self._swarm = make_swarm(network.config.seed, counters=loops, changed=self._connection_changed)
+        self._swarm = make_swarm(network.identity.seed, counters=loops, changed=self._connection_changed)
         announced = [tcp(*split_address(address)) for address in network.addresses()]
         self._host = BasicHost(
             self._swarm, announce_addrs=announced, negotiate_timeout=10, disable_identify_address_discovery=True
         )
-        self.kademlia = Kademlia(self._host, self._swarm, network.discovery.kept)
+        self.kademlia = Kademlia(self._host, self._swarm, guest.kept)
         self._router = LeanGossip(counters=loops)
         self._pubsub = GuardedPubsub(
             self._host,

@@ -55,7 +55,7 @@ BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}
             ["v1 is banned from head for 9 s: is forged", "12D3 is banned from head for 9 s: is forged"],
         ),
         (WELL, document(peer("v1"), inbound=11), ["the inbound queue has dropped 11 messages of 1000"]),
-        (WELL, document(peer("v1"), heard_by=0), ["no peer takes part in the DHT, so only listed peers are found"]),
+        (WELL, document(peer("v1"), heard_by=0), ["no peer takes part in lookups, so only listed peers are found"]),
     ],
 )
 def test_each_trouble_is_told_once(status: NodeStatus, found: dict[str, Any], causes: list[str]) -> None:
