@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from google.protobuf.message import DecodeError
-from libp2p.pubsub.pb import rpc_pb2
 
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
@@ -24,6 +23,7 @@ from agentworld_node.network.libp2p import gossip
 from agentworld_node.network.lookup import items_of, provider_of
 from agentworld_node.network.tls import lines_of
 
+rpc_pb2 = gossip.rpc_pb2  # as the adapter has imported it: libp2p cannot be imported whole with our packages
 Taken = tuple[str, tuple[bytes, ...], Callable[[bytes], bytes | None], tuple[type[Exception], ...]]
 
 
