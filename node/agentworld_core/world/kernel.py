@@ -299,6 +299,8 @@ class _Run:
             trigger = Trigger.of_action(action.action_id, action.actor_id, kind=kind, payload=payload)
             if agent is None and kind != AGENT_REGISTER:
                 raise _absent(self.draft, action.actor_id)
+            if kind == AGENT_LEAVE and agent is not None and agent.helper:
+                raise ActionRefused("denied", "rules cannot make a helper leave")
             if kind not in self._handlers and not self._is_custom(kind):
                 raise ActionRefused("unsupported", f"no rule for actions of kind {kind}")
         done = self._handle(action, kind, payload)

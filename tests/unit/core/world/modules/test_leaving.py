@@ -164,6 +164,20 @@ def test_rules_do_not_hear_helpers_come_and_go():
     assert len(world.sandbox.calls) == 2
 
 
+def test_a_rule_can_make_leaving_of_an_action_but_not_of_that_of_a_helper():
+    def exile(given):
+        instead = {"verdict": "modify", "override_action": {"kind": "agent.leave", "payload": {}}}
+        return {"emits": [{"kind": "rule.decision", "payload": {"action_id": given["action"]["action_id"], **instead}}]}
+
+    world = world_with("ada")
+    world.install("law", exile, subscriptions=[{"action_kinds": ["agent.move"], "stage": "pre_action"}])
+    assert world.codes(*[world.signed(name, "agent.move", {"to": [1, 1]}) for name in ("ada", AUTHOR)]) == [
+        "ok",
+        "denied",
+    ]
+    assert [*under(world, "left/")] == ["ada"]
+
+
 NAMES = st.sampled_from(["ada", "bob", "eve"])
 DEEDS = st.sampled_from(["register", "register", "leave", "move", "send", "remove", "vetoed", "steal", "again"])
 
