@@ -71,10 +71,11 @@ class HeldTime:
     async def let_in(self) -> None:
         """Returns when actions may come in, for all in the order in which they came; Paused when that takes long."""
         self.look()
+        step = self.now.open_ms
         if self._is_closed():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_SECONDS):
-                    while self._is_closed():
+                    while self._is_closed() and self.now.open_ms == step:  # a busy node may see a step late
                         await self._changed.wait()
                 return
             raise Paused("the world is paused", remedy="it goes on with: agentworld time run", retry_after_ms=10)

@@ -21,7 +21,7 @@ from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
-from tests.integration.worlds import CLI, LocalWorld, run_cli, until, verify, world
+from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, verify, world
 
 pytestmark = pytest.mark.integration
 
@@ -61,6 +61,8 @@ async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
             client = ada.client
+            await local.control().time({"do": "pause"})
+            await local.settled()  # a gateway that is behind would get beats in the pause
             beat = (await local.control().time({"do": "step"}))["beat"]
             before = await head(client)
 
@@ -85,7 +87,7 @@ async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
             assert (await head(client))["time_ms"] == (await client.value("beat"))["due_ms"] - 1000
             assert (await head(client))["time_ms"] <= before["time_ms"] + 1000, "a step is one beat of time"
 
-            client.patience = 60
+            client.patience = SECONDS
             walking = asyncio.create_task(ada.act("agent.move", to=[5, 6]))
             await local.down()
             await local.up()
@@ -95,7 +97,7 @@ async def test_a_pause_holds_beats_and_actions_and_a_step_lets_them_in(
 
 
 async def test_a_fast_world_gets_ahead_of_the_clock_and_goes_on_from_there(tmp_path: Path) -> None:
-    async with inn(tmp_path, 4, beat="5s") as local:
+    async with inn(tmp_path, 4, beat="10s") as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()

@@ -1,0 +1,21 @@
+"""How a node follows the hold on the time of its world."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from agentworld_client.clock import monotonic_ms
+from agentworld_node.hold import HOLD_FILE, HeldTime, Hold, encoded
+
+
+async def test_who_waits_is_let_in_by_a_step_that_a_busy_node_sees_late(tmp_path: Path) -> None:
+    file = tmp_path / HOLD_FILE
+    file.write_bytes(encoded(Hold(paused=True)))
+    held = HeldTime(file)
+    waiting = asyncio.create_task(held.let_in())
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    file.write_bytes(encoded(Hold(paused=True, open_ms=monotonic_ms() - 1, beat=1)))
+    assert held.look()
+    await waiting
