@@ -125,6 +125,17 @@ async def test_links_outlast_a_restart_and_end_when_they_are_renewed(
         assert not list(local.data.glob("share.*"))
 
 
+async def test_no_log_of_a_world_in_the_background_has_a_link(tmp_path: Path) -> None:
+    data = ("--data", str(tmp_path / "world"))
+    try:
+        done = await run_cli("up", "--detach", "--share", "--port", "0", *data, "-o", "json")
+        assert "/invite/" in json.loads(done.stdout)["shared"]["play"]
+    finally:
+        await run_cli("down", *data)
+    said = "".join(file.read_text() for file in (tmp_path / "world").glob("supervisor.*"))
+    assert ("Try next" in said, "/invite/" in said, "█" in said) == (True, False, False)
+
+
 async def test_dev_shares_the_world_of_its_rules(tmp_path: Path) -> None:
     rules = tmp_path / "rules.py"
     rules.write_text('from agentworld import on\n\n\n@on("town.wave")\ndef wave(state, action):\n    return 1\n')

@@ -195,7 +195,10 @@ async def _supervise(choice: Choice, port: int | None, output: Output, *, share:
         # Of the small world that we have chosen there is nothing to remark.
         notices = [*reading.notices, *applied.notices, *lacking] if choice.files or not reading.given else []
         _print_applied(applied.outcomes, notices)
-        _print_way_in(supervisor.state, new=new, detached=False)
+        # In the background this goes into a log, which people pass on: links do not belong there.
+        is_logged = (folder / OUT).exists() and os.path.samestat((folder / OUT).stat(), os.fstat(1))
+        state = dataclasses.replace(supervisor.state, shared={}) if is_logged else supervisor.state
+        _print_way_in(state, new=new, detached=False)
 
     raise_open_files()
     loop = asyncio.get_running_loop()
