@@ -10,7 +10,7 @@ SENTENCES = {
     "agent.registered": "[{agent_id} ]joined at {position}",
     "agent.moved": "[{agent_id} ]moved to {to}",
     "agent.left": "[{agent_id} ]left the world",
-    "agent.left by a module": "[{agent_id} ]was removed by {module_id}: {reason}",
+    "agent.left by a module": "{agent_id} was removed by {module_id}: {reason}",
     "object.created": "[{owner} ]made [the object ]{object_id}: {data}",
     "object.updated": "[{owner} ]changed [the object ]{object_id}: {data}",
     "message.sent": "[{from} ]wrote to {to}: {body}",

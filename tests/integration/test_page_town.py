@@ -11,6 +11,7 @@ import pytest
 from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
+from agentworld_core.world.actions import MAX_COORDINATE
 from agentworld_node.local.home import WorldFolder
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
@@ -154,6 +155,21 @@ async def test_the_table_sorts_all_people_and_its_numbers_are_lines(tmp_path: Pa
         await seen.click("#close")
         await seen.click("#modules td button", "153")
         await seen.shows("#details", "last 153 high 153 low 0")
+        assert not seen.problems
+
+
+async def test_the_map_is_drawn_at_the_end_of_the_world(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        gateway = (await local.up()).gateway
+        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+            await ada.register(MAX_COORDINATE, MAX_COORDINATE)
+            await ada.act("object.create", object_id="ada", data={"color": "lime"})
+        await seen.open(f"{gateway}/")
+        await seen.shows("#agents li", "ada")
+        await seen.run(f"{{ {WRITTEN} }}")
+        await map_has(seen, "ada")
+        await seen.run("{ written.clear(); for (const _ of [1, 2, 3]) document.querySelector('#in').click(); }")
+        await map_has(seen, "ada")
         assert not seen.problems
 
 

@@ -303,21 +303,23 @@ export class WorldMap {
     const least = 56 / this.scale;
     const power = 10 ** Math.ceil(Math.log10(least / 5));
     const step = Math.max(1, [1, 2, 5].map((part) => part * power).find((one) => one >= least) ?? 10 * power);
-    const first = (from) => Math.ceil(from / step) * step;
+    // Lines are counted: at the end of the world, a number may be the same after a step.
+    const lines = (from, pixels) =>
+      Array.from({ length: Math.ceil(pixels / (step * this.scale)) }, (_, n) => (Math.ceil(from / step) + n) * step);
     const [left, bottom] = [this.centre[0] - width / 2 / this.scale, this.centre[1] - height / 2 / this.scale];
     pen.font = `11px ${FONT}`;
     pen.strokeStyle = colour("faint");
     pen.fillStyle = colour("soft");
     pen.lineWidth = 1;
     pen.beginPath();
-    for (let x = first(left); toScreen([x, 0])[0] < width; x += step) {
+    for (const x of lines(left, width)) {
       const at = Math.round(toScreen([x, 0])[0]) + 0.5;
       if (at < 40) continue; // there stand the numbers of the other axis
       pen.moveTo(at, 0);
       pen.lineTo(at, height - 18);
       if (at < width - 20) pen.fillText(number(x), at - pen.measureText(number(x)).width / 2, height - 5);
     }
-    for (let y = first(bottom); toScreen([0, y])[1] > 0; y += step) {
+    for (const y of lines(bottom, height)) {
       const at = Math.round(toScreen([0, y])[1]) + 0.5;
       if (at > height - 24) continue;
       pen.moveTo(10 + pen.measureText(number(y)).width, at);

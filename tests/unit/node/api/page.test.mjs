@@ -269,7 +269,10 @@ const spoke = (payload) => event("module.emitted", { module_id: "town", kind: "t
 village.add(block(2, [did("s", "ada", "town.say")], [spoke({ says: "hello" }), spoke({ says: "oh", agent: "bob" }),
   spoke({ says: 3, agent: "dev" }), event("message.sent", { from: "eve", to: "ada", body: { wood: 2 } }, "s")]));
 assert.deepEqual([...village.speech].map(([who, { text }]) => [who, text]), [["ada", "hello"], ["bob", "oh"], ["eve", "wood 2"]]);
-village.add(block(9, [], [event("agent.left", { agent_id: "eve" }, ""), event("object.removed", { object_id: "lamp" }, ""),
-  event("module.rows_changed", { module_id: "town", rows: { "map/wood/1": null, "offers/a": 1 } }, "")]));
-assert.deepEqual([village.speech.size, village.agents.has("eve"), village.places()], [0, false, []]);
+village.add(block(9, [], [event("resources.granted", { agent_id: "eve", kind: "power", amount: 5 }, ""),
+  event("agent.left", { agent_id: "eve", module_id: "law", reason: "debts" }, ""),
+  event("module.rows_changed", { module_id: "town", rows: { "map/wood/1": null, "offers/a": 1, "in no table": 1 } }, "")]));
+assert.deepEqual([village.speech.size, village.agents.has("eve"), village.places().map(({ id }) => id)], [0, false, ["lamp"]]);
+assert.deepEqual(village.resources.get("eve"), { power: 5 }, "they wait for her");
+assert.deepEqual(told(village.rows.at(-1)), ["eve was removed by law: debts"]);
 assert.deepEqual((await read("changes")).rowsOfBoth(village, still).unread, ["town/offers"]);
