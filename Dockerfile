@@ -53,9 +53,10 @@ RUN mkdir /opt/native \
  && pip --python /opt/agent-world/bin/python install --prefix /opt/native /wheels/*.whl \
  || { echo "nodes do without this package: --build-arg NATIVE= leaves it out"; exit 1; }
 
+# With libp2p, by which a World of an earlier release goes on while its pods are replaced.
 FROM builder AS node-dependencies
-COPY requirements/node.lock requirements/
-RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/node.lock \
+COPY requirements/libp2p.lock requirements/
+RUN /opt/build/bin/pip wheel --no-build-isolation --require-hashes --wheel-dir /wheels --requirement requirements/libp2p.lock \
  && /opt/build/bin/pip --python /opt/agent-world/bin/python install /wheels/*.whl
 
 FROM builder AS operator-dependencies

@@ -6,31 +6,24 @@ import sys
 from importlib.util import find_spec
 from typing import Any
 
+FOR_LIBP2P = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
+
 
 def need_extra(extra: str, *modules: str) -> None:
     """Ends the program with one sentence and exit code 1 unless these modules of an extra are installed."""
     missing = [module for module in modules if find_spec(module) is None]
     if missing:
-        sys.exit(
-            f"error: this program needs packages that are not installed ({', '.join(missing)});"
-            f" install them{how_to_install(extra, *missing)}"
-        )
+        says = f"this program needs packages that are not installed ({', '.join(missing)})"
+        sys.exit(f"error: {says}; install them{how_to_install(extra)}")
 
 
-def how_to_install(extra: str, *missing: str) -> str:
+def how_to_install(extra: str) -> str:
     """Returns the command that takes an extra from where this package came from: no index has it."""
     import json  # like the others here: they take longer to import than to find that nothing is missing
     from importlib import metadata
 
-    try:
-        package = metadata.distribution("agent-world")
-    except metadata.PackageNotFoundError:
-        return f', in a checkout of agent-world: {pip_install()} ".[{extra}]"'
-    if missing == ("libp2p",):
-        # pip finds no way to install all that libp2p asks for with Python 3.14, and we do without (pyproject.toml).
-        pins = [text.partition(";")[0].strip() for text in package.requires or [] if text.startswith("libp2p")]
-        return f": {pip_install()} --no-deps {pins[0]}"
-    source = package.read_text("direct_url.json")
+    package = next(iter(metadata.distributions(name="agent-world")), None)
+    source = package.read_text("direct_url.json") if package else None
     if source is None:
         return f', in a checkout of agent-world: {pip_install()} ".[{extra}]"'
     return f": {pip_install()} {_from_same(json.loads(source), extra)}"
@@ -63,7 +56,11 @@ def native_notice() -> str:
 
 def libp2p_notice() -> str:
     """Returns that libp2p is missing, and the command that installs it; empty where it is there."""
-    return "" if find_spec("libp2p") else f"libp2p is not installed; install it{how_to_install('libp2p', 'libp2p')}"
+    if find_spec("libp2p"):
+        return ""
+    # Not the extra: pip would take all that libp2p asks for, which needs a compiler (pyproject.toml).
+    command = f"{pip_install()} {FOR_LIBP2P} && {pip_install()} --no-deps libp2p==0.8.1"
+    return f"libp2p is not installed; install it: {command}"
 
 
 def pip_install() -> str:

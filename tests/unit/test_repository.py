@@ -198,7 +198,7 @@ def test_links_between_documents_lead_somewhere() -> None:
     assert not dead, "links to nothing\n" + "\n".join(dead)
 
 
-@pytest.mark.parametrize("lock", ["node", "operator", "dev"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "dev"])
 def test_locks_satisfy_what_the_project_asks_for(lock: str) -> None:
     """An edit of a requirement without `make lock` would install something else than what was asked for."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
@@ -208,14 +208,14 @@ def test_locks_satisfy_what_the_project_asks_for(lock: str) -> None:
     assert not unmet, f"run make lock: requirements/{lock}.lock does not satisfy {unmet}"
 
 
-@pytest.mark.parametrize("lock", ["node", "operator", "build"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build"])
 def test_locks_agree_with_each_other(lock: str) -> None:
     everything = locked_versions("dev")
     differing = {name: version for name, version in locked_versions(lock).items() if everything.get(name) != version}
     assert not differing, f"run make lock: requirements/{lock}.lock differs from dev.lock in {differing}"
 
 
-@pytest.mark.parametrize("lock", ["node", "operator", "build", "dev"])
+@pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "build", "dev"])
 def test_every_locked_package_has_a_hash_and_no_address(lock: str) -> None:
     """Where packages come from is configured on the machine that installs them."""
     text = (ROOT / "requirements" / f"{lock}.lock").read_text(encoding="utf-8")

@@ -223,7 +223,7 @@ class Readers:
             for transport, (before, since) in list(self._still.items()):
                 try:
                     waits, taken = _delivery(transport)
-                except (OSError, ValueError, struct.error):  # closed, or of a kernel that does not count
+                except (OSError, ValueError, AttributeError, struct.error):  # closed, or the system does not count
                     del self._still[transport]
                     continue
                 if not waits or taken != before:

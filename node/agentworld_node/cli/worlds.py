@@ -144,9 +144,8 @@ def up(
 async def _started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
     """Returns the state of a world in the background once it runs, and what its supervisor remarks on the manifests."""
     state = await until_running(choice.folder, process, choice.folder / OUT)
-    if not choice.files:
-        return state, []
-    applied = await ControlClient(running_supervisor(choice.folder)).apply(choice.reading.given, dry_run=True)
+    given = choice.reading.given if choice.files else ()
+    applied = await ControlClient(running_supervisor(choice.folder)).apply(given, dry_run=True)
     return state, [*choice.reading.notices, *applied.notices]
 
 

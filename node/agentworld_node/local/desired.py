@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from agentworld_client.extras import libp2p_notice
 from agentworld_client.membership_driver import time_of_manifest
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -100,6 +101,9 @@ def declare(
             violations = check_change(before.resource, item.resource, settled=settled)
             complaints += [Complaint(item.source, str(item), violation) for violation in violations]
         complaints += _check_times(item)
+        if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (notice := libp2p_notice()):
+            missing = InvalidField(notice, field="spec.network.libp2p")
+            complaints.append(Complaint(item.source, str(item), missing))
         change = CREATED if before is None else UNCHANGED if before == item else CONFIGURED
         outcomes.append(Outcome(*item.identity, change))
         merged[item.identity] = item

@@ -9,6 +9,7 @@ import hmac
 import re
 import socket
 import ssl
+import sys
 from collections.abc import Callable, Mapping
 
 import aiohttp
@@ -40,7 +41,8 @@ class Door:
         self._secrets, self._gateway = secrets, gateway
         self._cookie = ""
         self._limits, readers = ApiLimits(), Readers()
-        connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0))
+        # Only Linux has more than one loopback address by itself.
+        connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0) if sys.platform == "linux" else None)
         self._session = aiohttp.ClientSession(
             connector=connector, auto_decompress=False, timeout=aiohttp.ClientTimeout(), skip_auto_headers=_PASSED
         )

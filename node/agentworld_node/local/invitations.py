@@ -14,6 +14,7 @@ import socket
 import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from agentworld_client.files import write_whole
@@ -124,15 +125,14 @@ class Invitations:
 
 def own_address() -> str:
     """Returns the address of this machine in the network of its default route, or else in any; nothing is sent."""
-    routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
+    try:
+        routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
+    except OSError as error:
+        raise NotAvailable("this system does not tell its address", remedy="agentworld share --at ADDRESS") from error
     for name, *_ in sorted(routes, key=lambda route: (route[7], int(route[6]))):  # by mask, then by metric
-        with socket.socket(type=socket.SOCK_DGRAM) as asking:
-            try:
-                return socket.inet_ntoa(
-                    fcntl.ioctl(asking, _ADDRESS_OF_INTERFACE, name.encode().ljust(40, b"\0"))[20:24]
-                )
-            except OSError:
-                continue  # it has no address
+        with socket.socket(type=socket.SOCK_DGRAM) as asking, suppress(OSError):  # it has no address
+            answer = fcntl.ioctl(asking, _ADDRESS_OF_INTERFACE, name.encode().ljust(40, b"\0"))
+            return socket.inet_ntoa(answer[20:24])
     raise NotAvailable("this machine is in no network", remedy="connect it, or: agentworld share --at ADDRESS")
 
 

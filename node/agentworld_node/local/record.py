@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import fcntl
+import glob
 import json
 import os
 import shlex
@@ -149,22 +150,11 @@ def find_supervisor(folder: Path) -> SupervisorRecord | None:
 
 
 def open_locks() -> Iterator[tuple[int, str]]:
-    """Yields process and path of every lock file that a process of this user holds open, as the system names it."""
-    for process in Path("/proc").iterdir():
-        if process.name.isdecimal():
-            for path in _open_files(process):
-                if path.removesuffix(DELETED).endswith(f"/{LOCK}"):
-                    yield int(process.name), path
-
-
-def _open_files(process: Path) -> Iterator[str]:
-    try:
-        names = os.listdir(process / "fd")
-    except OSError:
-        return  # it has ended, or belongs to another user
-    for name in names:
-        with contextlib.suppress(OSError):
-            yield os.readlink(process / "fd" / name)
+    """Yields process and path of every lock file that a process of this user holds open, as /proc has it, if any."""
+    for link in glob.iglob("/proc/[0-9]*/fd/*"):
+        with contextlib.suppress(OSError):  # it has been closed
+            if (path := os.readlink(link)).removesuffix(DELETED).endswith(f"/{LOCK}"):
+                yield int(link.split("/")[2]), path
 
 
 def orphans(folder: Path) -> list[int]:

@@ -20,6 +20,7 @@ from aiohttp import web
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import unix_ms
 from agentworld_client.conditions import dated, true
+from agentworld_client.extras import libp2p_notice
 from agentworld_client.governor import doubtful_kinds
 from agentworld_client.judge import about_manifests, no_such_key
 from agentworld_client.system_errors import SystemRefused, explained
@@ -256,6 +257,9 @@ class Supervisor:
             lines += [f"{item.reason}: {item.message}" for item in about_manifests(declared.topology(), genesis)]
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
             lines += [f"module {item['path']}: {item['message']}" for item in doubtful_kinds(modules)]
+        if genesis and declared.world.spec.network.speaks_libp2p(genesis.parameters.rules) and (how := libp2p_notice()):
+            says = "nodes of earlier releases and programs on libp2p cannot reach this world"
+            lines.append(f"{says}. If it has none, set spec.network.libp2p to false. Else: {how}")
         keys = [item.resource for item in given if isinstance(item.resource, MembershipKey)]
         if keys and self._directory is not None:
             made = [item.key_id for key in declared.topology().keys for item in self._home.ring(key.name).generations]

@@ -37,7 +37,7 @@ class File:
 
     def sync(self) -> None:
         """Returns when contents and length are on the disk."""
-        os.fdatasync(self._descriptor)
+        getattr(os, "fdatasync", os.fsync)(self._descriptor)
 
     def close(self) -> None:
         """Gives it back; closing twice is allowed."""

@@ -16,6 +16,7 @@ from agentworld_core.errors import AgentWorldError, Busy, InvalidField
 from agentworld_node.storage.errors import StorageFailed, StorageFull, is_no_room, typed_errors
 from agentworld_node.storage.files import LOCAL_FILES, FileSystem
 
+_ALWAYS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync ends in the cache of the disk
 _PROBE_BYTES = 64 * 1024
 _NO_LOCKS = frozenset(
     {
@@ -58,7 +59,7 @@ class SqliteFile(ABC):
                 check_same_thread=False,
             )
             try:
-                for setting in (*(settings or self.settings), f"synchronous={files.synchronous}", "cell_size_check=ON"):
+                for setting in (*(settings or self.settings), f"synchronous={files.synchronous}", *_ALWAYS):
                     self._connection.execute(f"PRAGMA {setting}")
                 self._prepare()
             except BaseException:

@@ -3428,6 +3428,11 @@ spec:
                     description: Make NetworkPolicies that let in only what a node needs.
                     type: boolean
                     default: true
+                  libp2p:
+                    description: Speak libp2p beside TLS streams, for nodes of earlier releases and for programs on libp2p.
+                      Nodes follow a change while they run. Unless it is given, a world speaks it if it was made by an earlier
+                      release.
+                    type: boolean
                 default: {}
               logging:
                 description: What nodes write into their logs.
