@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import json
 import os
 import re
 import shutil
 import subprocess
+import sys
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
@@ -68,15 +70,46 @@ def agentworld(newest_python: Path) -> Run:
     return functools.partial(run, BUILD / "environment" / "bin" / "agentworld")
 
 
-def test_a_world_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
-    started = agentworld("up", "--detach", "--port", 0)
+def live(agentworld: Run, folder: Path, *manifests: object) -> str:
+    """Starts a world, acts in it and stops it; returns what `up` has said."""
+    data = ("--data", folder / "world")
+    started = agentworld("up", "--detach", "--port", 0, *data, *manifests)
     try:
         gateway = re.search(r"http://127\.0\.0\.1:\d+", started)
         assert gateway, started
-        there = {"AGENTWORLD_GATEWAY": gateway[0]}
-        agentworld("keys", "generate", tmp_path / "ada.pem")
-        ada = ("--key", tmp_path / "ada.pem", "--agent", "ada")
+        there, name = {"AGENTWORLD_GATEWAY": gateway[0]}, f"ada{len(list(folder.glob('*.pem')))}"
+        agentworld("keys", "generate", folder / f"{name}.pem")
+        ada = ("--key", folder / f"{name}.pem", "--agent", name)
         assert "committed" in agentworld("submit", *ada, "agent.register", '{"position": [3, 4]}', **there)
         assert "replayed" in agentworld("verify", "--replay", **there)
     finally:
-        agentworld("down")
+        agentworld("down", *data)
+    assert [log for log in folder.glob("world/**/*log") if "Traceback" in log.read_text()] == []
+    return started
+
+
+def test_a_world_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
+    assert "libp2p" not in live(agentworld, tmp_path)
+
+
+def test_a_wheel_needs_no_compiler_and_nothing_of_linux_and_names_what_brings_libp2p(
+    newest_python: Path, tmp_path: Path
+) -> None:
+    tools = tmp_path / "environment" / "bin"
+    run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", tmp_path)
+    run(newest_python, "-m", "venv", tools.parent)
+    # The versions that were tested, so that what others publish changes nothing here.
+    pins = re.findall(r"^[\w.-]+==\S+", (ROOT / "requirements" / "dev.lock").read_text(), flags=re.MULTILINE)
+    (tmp_path / "pins").write_text("\n".join(pins))
+    alone = functools.partial(run, PATH=str(tools), PIP_CONSTRAINT=str(tmp_path / "pins"), PYTHONPATH="")
+    alone("pip", "install", "--no-compile", "--only-binary", ":all:", f"{next(tmp_path.glob('*.whl'))}[node]")
+    agentworld = functools.partial(alone, "agentworld", PYTHONPATH=str(Path(__file__).with_name("other_system")))
+    older = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "older"}}
+    (tmp_path / "older.json").write_text(json.dumps(older | {"spec": {"genesis": {"rules": 1}}}))
+
+    (command,) = re.findall(
+        r"libp2p is not installed; install it: (.*)", live(agentworld, tmp_path, "-f", tmp_path / "older.json")
+    )
+    alone("/bin/sh", "-c", command)
+    alone("python", "-c", "from agentworld_node.network.libp2p import Guest")
+    assert "libp2p" not in live(agentworld, tmp_path)

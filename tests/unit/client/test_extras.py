@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
+import tomllib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from agentworld_client.extras import native_notice, need_extra
+from agentworld_client.extras import libp2p_notice, native_notice, need_extra
 from agentworld_core import native
 
 Advice = Callable[..., str]
@@ -28,18 +30,15 @@ def advice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Advice:
     monkeypatch.setattr(sys, "executable", str(environment / "bin" / "python"))
     monkeypatch.setenv("PATH", str(pip.parent))
 
-    def say(source: Any = None, missing: str = "no_such_module") -> str:
+    def say(source: Any = None) -> str:
         package = environment / "agent_world-1.0.dist-info"
         package.mkdir()
-        (package / "METADATA").write_text(
-            "Metadata-Version: 2.1\nName: agent-world\nVersion: 1.0\n"
-            "Requires-Dist: libp2p==0.8.1; (python_version < '3.14') and extra == 'node'\n"
-        )
+        (package / "METADATA").write_text("Metadata-Version: 2.1\nName: agent-world\nVersion: 1.0\n")
         if source is not None:
             (package / "direct_url.json").write_text(json.dumps(source))
         monkeypatch.syspath_prepend(environment)
         with pytest.raises(SystemExit) as end:
-            need_extra("node", missing)
+            need_extra("node", "no_such_module")
         return str(end.value).partition("install them")[2]
 
     return say
@@ -73,8 +72,12 @@ def test_a_package_that_came_from_an_index_is_looked_for_in_none(advice: Advice)
 
 
 def test_libp2p_is_installed_without_what_pip_cannot_install(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert libp2p_notice() == ""
     monkeypatch.setattr("agentworld_client.extras.find_spec", lambda name: None if name == "libp2p" else name)
-    assert advice(missing="libp2p") == ": pip install --no-deps libp2p==0.8.1"
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
+    command = shlex.split(libp2p_notice().partition("install it: ")[2])
+    assert command == ["pip", "install", *imported, "&&", "pip", "install", "--no-deps", itself]
 
 
 def test_native_code_that_is_missing_is_named_with_its_command(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -263,12 +263,12 @@ async def test_what_nodes_follow_while_they_run_reaches_them_at_once_and_replace
     harness = await running(1)
     pods = {name: harness.kube.read("Pod", name)["metadata"] for name in harness.kube.names("Pod")}
     revocation = {"reconcileInterval": "5s", "autoRevokeMissingKeys": False}
-    harness.apply("World", "aurora", revocation=revocation, logging={"level": "debug"})
+    harness.apply("World", "aurora", revocation=revocation, logging={"level": "debug"}, network={"libp2p": False})
     await harness.settle()
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
     settings = NodeSettings.from_dict(json.loads(files["settings.json"]))
     assert settings.revocation == RevocationSpec(reconcile_interval_ms=5_000, auto_revoke_missing_keys=False)
-    assert settings.logging.level == "debug"
+    assert (settings.logging.level, settings.network.libp2p) == ("debug", False)
     assert harness.condition("World", "aurora", "Progressing")[0] == "False", "no pod is outdated"
     for name, before in pods.items():
         now = harness.kube.read("Pod", name)["metadata"]

@@ -45,6 +45,23 @@ async def test_whoever_revokes_a_key_that_the_world_does_not_have_is_told_at_onc
         assert any(f"revokes nothing: {key_id}" in notice for notice in notices) is told
 
 
+@pytest.mark.parametrize(("rules", "told"), [({"rules": 1}, True), ({}, False)], ids=["older", "new"])
+async def test_without_libp2p_a_world_that_asks_for_it_is_refused_and_an_older_one_is_told(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int], told: bool
+) -> None:
+    await OneMachine(tmp_path, declared(world(1, genesis=rules))).settle()
+    monkeypatch.setattr("agentworld_client.extras.find_spec", lambda name: None if name == "libp2p" else name)
+
+    def notices(**network: bool) -> str:
+        given = parse_documents([("world.yaml", world(1, genesis=rules, network=network))]).given
+        return " ".join(Supervisor(tmp_path, port=0).apply(given, dry_run=True).notices)
+
+    assert ("--no-deps libp2p==" in notices()) is told
+    assert "libp2p" not in notices(libp2p=False)
+    with pytest.raises(RefusedManifests, match=r"spec.network.libp2p: libp2p is not installed.*--no-deps libp2p=="):
+        notices(libp2p=True)
+
+
 def test_a_new_world_that_is_to_be_restored_names_the_command_for_that(tmp_path: Path) -> None:
     given = parse_documents([("world.yaml", world(1, restore={"height": 4}))]).given
     with pytest.raises(InvalidField, match=r"spec.restore: counts on Kubernetes.*run `agentworld restore`"):

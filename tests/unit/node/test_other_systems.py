@@ -1,0 +1,90 @@
+"""What only Linux has is taken away, one thing at a time; tests/install runs a world without all of it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+
+from agentworld_client.system_errors import raise_open_files
+from agentworld_core.errors import NotAvailable
+from agentworld_node.api import limits
+from agentworld_node.local import invitations
+from agentworld_node.local.door import GUESTS, Door
+from agentworld_node.storage.files import File
+from tests.unit.node.running import eventually
+
+
+def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    synced: list[int] = []
+    monkeypatch.delattr(os, "fdatasync")
+    monkeypatch.setattr(os, "fsync", synced.append)
+    with (tmp_path / "file").open("wb") as file:
+        File(file.fileno()).sync()
+        assert synced == [file.fileno()]
+
+
+def test_open_files_are_raised_where_no_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    unlimited, taken = 2**63 - 1, []
+
+    def take(_kind: int, limit: tuple[int, int]) -> None:
+        if limit[0] == unlimited:
+            raise ValueError("current limit exceeds maximum limit")
+        taken.append(limit)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _kind: (256, unlimited))
+    monkeypatch.setattr(resource, "setrlimit", take)
+    raise_open_files()
+    assert taken == [(10_240, unlimited)]
+
+
+def test_sharing_asks_for_an_address_without_a_table_of_routes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(invitations, "Path", lambda _name: tmp_path / "missing")
+    with pytest.raises(NotAvailable, match="share --at ADDRESS"):
+        invitations.own_address()
+
+
+@pytest.mark.real_time
+async def test_readers_are_left_alone_without_tcp_info(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(socket, "TCP_INFO")
+    monkeypatch.setattr(limits, "LOOK_SECONDS", 0.01)
+    app, watched = web.Application(), limits.Readers()
+    app.on_response_prepare.append(watched.note)
+    async with TestClient(TestServer(app)) as client, asyncio.TaskGroup() as tasks:
+        await client.get("/")
+        assert watched._still
+        watching = tasks.create_task(watched.watch())
+        await eventually(lambda: not watched._still)
+        watching.cancel()
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("system", "source"), [("linux", GUESTS), ("darwin", "127.0.0.1")])
+async def test_guests_come_from_an_address_that_the_system_has(
+    system: str, source: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def who(request: web.Request) -> web.Response:
+        return web.Response(text=request.remote)
+
+    app = web.Application()
+    app.router.add_get("/v1/head", who)
+    async with TestClient(TestServer(app)) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "platform", system)
+            door = Door({"look": "secret"}, lambda: f"http://127.0.0.1:{client.port}")
+        listening = socket.create_server(("127.0.0.1", 0))
+        await door.open(listening, None)
+        try:
+            async with client.session.get(
+                f"http://127.0.0.1:{listening.getsockname()[1]}/invite/secret/v1/head"
+            ) as said:
+                assert await said.text() == source
+        finally:
+            await door.close()
