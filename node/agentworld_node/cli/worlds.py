@@ -52,7 +52,7 @@ from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, print_
 from agentworld_node.files import read_settings
 from agentworld_node.input_files import STANDARD_INPUT, read_file
 from agentworld_node.local.control import ControlClient, stop_world, until_running, until_settled
-from agentworld_node.local.desired import Applied, Outcome
+from agentworld_node.local.desired import Applied, Outcome, check_installed
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.local.manifests import Reading, parse_documents, read_manifests
 from agentworld_node.local.processes import last_line
@@ -131,6 +131,7 @@ def up(
         asyncio.run(_supervise(choice, port, output, share=share))
         return None
     new = not WorldFolder(choice.folder).genesis_file.exists()
+    check_installed(choice.reading.given)  # here, as the last words of a supervisor have no room for a command
     process = _start_detached(choice.folder, choice.files, port, share=share)
     state, notices = asyncio.run(_started(choice, process))
 

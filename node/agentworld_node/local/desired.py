@@ -92,6 +92,7 @@ def declare(
     ``settled`` says that the world has its genesis. ``signing_keys`` gives, by name of a Validator that has signed
     already, the MembershipKey whose folder its keys are in. ``directory`` has the members of the world that runs.
     """
+    check_installed(given)
     complaints: list[Complaint] = []
     merged = {item.identity: item for item in (current.items if current else ())}
     outcomes = []
@@ -101,9 +102,6 @@ def declare(
             violations = check_change(before.resource, item.resource, settled=settled)
             complaints += [Complaint(item.source, str(item), violation) for violation in violations]
         complaints += _check_times(item)
-        if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (notice := libp2p_notice()):
-            missing = InvalidField(notice, field="spec.network.libp2p")
-            complaints.append(Complaint(item.source, str(item), missing))
         change = CREATED if before is None else UNCHANGED if before == item else CONFIGURED
         outcomes.append(Outcome(*item.identity, change))
         merged[item.identity] = item
@@ -118,6 +116,13 @@ def declare(
     if complaints:
         raise RefusedManifests(complaints)
     return declared, outcomes
+
+
+def check_installed(given: Sequence[Given]) -> None:
+    """Raises RefusedManifests for a World that asks for libp2p where there is none."""
+    for item in given:
+        if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (says := libp2p_notice()):
+            raise RefusedManifests([Complaint(item.source, str(item), InvalidField(says, field="spec.network.libp2p"))])
 
 
 def _check_times(item: Given) -> list[Complaint]:
