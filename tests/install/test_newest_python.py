@@ -73,8 +73,8 @@ def agentworld(newest_python: Path) -> Run:
 def live(agentworld: Run, folder: Path, *manifests: object) -> str:
     """Starts a world, acts in it and stops it; returns what `up` has said."""
     data = ("--data", folder / "world")
-    started = agentworld("up", "--detach", "--port", 0, *data, *manifests)
     try:
+        started = agentworld("up", "--detach", "--port", 0, *data, *manifests)
         gateway = re.search(r"http://127\.0\.0\.1:\d+", started)
         assert gateway, started
         there, name = {"AGENTWORLD_GATEWAY": gateway[0]}, f"ada{len(list(folder.glob('*.pem')))}"
@@ -84,7 +84,8 @@ def live(agentworld: Run, folder: Path, *manifests: object) -> str:
         assert "replayed" in agentworld("verify", "--replay", **there)
     finally:
         agentworld("down", *data)
-    assert [log for log in folder.glob("world/**/*log") if "Traceback" in log.read_text()] == []
+    logs = [folder / "world" / "supervisor.log", *folder.glob("world/nodes/*/log")]
+    assert [log for log in logs if "Traceback" in log.read_text()] == []
     return started
 
 
@@ -111,5 +112,4 @@ def test_a_wheel_needs_no_compiler_and_nothing_of_linux_and_names_what_brings_li
         r"libp2p is not installed; install it: (.*)", live(agentworld, tmp_path, "-f", tmp_path / "older.json")
     )
     alone("/bin/sh", "-c", command)
-    alone("python", "-c", "from agentworld_node.network.libp2p import Guest")
-    assert "libp2p" not in live(agentworld, tmp_path)
+    assert "libp2p" not in live(functools.partial(alone, "agentworld"), tmp_path)

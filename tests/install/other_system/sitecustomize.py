@@ -10,6 +10,7 @@ for module, names in (
 ):
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as Python itself has it without sched_getaffinity
 
 
 def hide_proc(event, arguments):
