@@ -6,13 +6,10 @@ import sys
 from importlib.util import find_spec
 from typing import Any
 
-FOR_LIBP2P = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
-
 
 def need_extra(extra: str, *modules: str) -> None:
     """Ends the program with one sentence and exit code 1 unless these modules of an extra are installed."""
-    missing = [module for module in modules if find_spec(module) is None]
-    if missing:
+    if missing := [module for module in modules if find_spec(module) is None]:
         says = f"this program needs packages that are not installed ({', '.join(missing)})"
         sys.exit(f"error: {says}; install them{how_to_install(extra)}")
 
@@ -59,8 +56,8 @@ def libp2p_notice() -> str:
     if find_spec("libp2p"):
         return ""
     # Not the extra: pip would take all that libp2p asks for, which needs a compiler (pyproject.toml).
-    command = f"{pip_install()} {FOR_LIBP2P} && {pip_install()} --no-deps libp2p==0.8.1"
-    return f"libp2p is not installed; install it: {command}"
+    used = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
+    return f"libp2p is not installed; install it: {pip_install()} {used} && {pip_install()} --no-deps libp2p==0.8.1"
 
 
 def pip_install() -> str:

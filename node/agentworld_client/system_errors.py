@@ -72,11 +72,9 @@ def explained(error: Exception, doing: str = "", *, path: Path) -> AgentWorldErr
 
 def raise_open_files() -> None:
     """Lets this process open as many files as it may: the usual 1,024 are kept low for programs that use ``select``."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except ValueError:  # macOS calls it unlimited, and takes no more than its OPEN_MAX
-        resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 10_240), hard))
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # macOS calls it unlimited, and may refuse more than its OPEN_MAX.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard, hard))
 
 
 class LoopErrors:

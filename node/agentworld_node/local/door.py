@@ -20,7 +20,8 @@ from agentworld_node.api.limits import MAX_BODY_BYTES, ApiLimits, Readers, serve
 from agentworld_node.api.requests import errors_as_json
 
 GUESTS = "127.0.0.2"
-"""Where guests come from for the gateway: what it allows one address, they cannot take from programs of the host."""
+"""Where guests come from for the gateway: what it allows one address, they cannot take from programs of the host.
+Only Linux has this address by itself."""
 YEAR_SECONDS = 365 * 24 * 3600
 
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
@@ -41,7 +42,6 @@ class Door:
         self._secrets, self._gateway = secrets, gateway
         self._cookie = ""
         self._limits, readers = ApiLimits(), Readers()
-        # Only Linux has more than one loopback address by itself.
         connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0) if sys.platform == "linux" else None)
         self._session = aiohttp.ClientSession(
             connector=connector, auto_decompress=False, timeout=aiohttp.ClientTimeout(), skip_auto_headers=_PASSED

@@ -192,10 +192,9 @@ async def end_supervisors(pids: Iterable[int]) -> None:
 def _runs_in(folder: Path, pid: int) -> bool:
     """True unless a process belongs to the original of a folder that was copied while it ran."""
     try:
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except OSError:
+        return os.fsencode(folder / "config.json") in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:  # it has ended, or the system has no /proc
         return False
-    return os.fsencode(folder / "config.json") in words
 
 
 def _noted(path: Path) -> tuple[int, str] | None:

@@ -31,16 +31,10 @@ def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.
         assert synced == [file.fileno()]
 
 
-def test_open_files_are_raised_where_no_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    unlimited, taken = 2**63 - 1, []
-
-    def take(_kind: int, limit: tuple[int, int]) -> None:
-        if limit[0] == unlimited:
-            raise ValueError("current limit exceeds maximum limit")
-        taken.append(limit)
-
+def test_open_files_are_raised_to_a_number_where_the_system_names_no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    unlimited, taken = resource.RLIM_INFINITY, []
     monkeypatch.setattr(resource, "getrlimit", lambda _kind: (256, unlimited))
-    monkeypatch.setattr(resource, "setrlimit", take)
+    monkeypatch.setattr(resource, "setrlimit", lambda _kind, limit: taken.append(limit))
     raise_open_files()
     assert taken == [(10_240, unlimited)]
 
