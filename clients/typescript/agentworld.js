@@ -101,7 +101,8 @@ const LARGE = `${Math.random()} `; // before large numbers in JSON: no text of o
  * @returns {any}
  */
 function fromJson(text) {
-  if (!/(^|[\s:,[-])\d{16}/.test(text)) return JSON.parse(text);
+  // Nonces have 16 digits, and are below 2^53 for as long as they do not begin with 9.
+  if (!/(^|[\s:,[-])(9|\d\d)\d{15}/.test(text)) return JSON.parse(text);
   const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{}:,]+/g, (part) =>
     /^-?\d{16,}$/.test(part) && !Number.isSafeInteger(Number(part)) ? `"${LARGE}${part}"` : part);
   const read = (_, value) =>

@@ -1,8 +1,8 @@
 """The page with a large world: ``python -m tests.bench.page``.
 
 It makes a town of 10,000 people, each with a look and a row, and 100,000 blocks on the disk, starts its validator, and
-looks at random blocks in Chromium. Then a tenth of the people moves or speaks each second while the page is open, with
-all of them on the map and then so few that they have faces. It takes a quarter of an hour, most of it for the blocks.
+looks at random blocks in Chromium. Then 100 and 1,000 people move or speak each second while the page is open, with all
+of them on the map and then so few that they have faces. It takes a quarter of an hour, most of it for the blocks.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ MOVES_IN_A_BLOCK = 2
 JOINING = 250
 """So many come in one block: it has fuel for the rules of all."""
 MOMENTS = 20
-SECONDS = 20
+SECONDS = 10
+RATES = (100, 1_000)
 ZOOMS = 6
 DICE = random.Random(1)
 
@@ -122,8 +123,8 @@ async def look_back(seen: Page, url: str, blocks: int, moments: int) -> None:
         print(f"a random block: {what} {statistics.median(times):.2f} s, at most {max(times):.2f} s", flush=True)
 
 
-async def look_on(seen: Page, url: str, agents: Sequence[Agent], what: str) -> None:
-    """Prints how smooth the page is while a tenth of the agents acts each second; of these each tenth speaks."""
+async def look_on(seen: Page, url: str, agents: Sequence[Agent], what: str, rate: int) -> None:
+    """Prints how smooth the page is while so many agents act each second; of these each tenth speaks."""
     moved = 0
 
     async def move() -> None:
@@ -131,7 +132,7 @@ async def look_on(seen: Page, url: str, agents: Sequence[Agent], what: str) -> N
         async with GatewayClient(url) as client:
             while True:
                 due = time.monotonic() + 0.25
-                acting = enumerate(DICE.sample(agents, len(agents) // 40))
+                acting = enumerate(DICE.sample(agents, min(len(agents), rate // 4)))
                 receipts = await submit_all(client, [walk(one) if place % 10 else speak(one) for place, one in acting])
                 moved += sum("error" not in receipt for receipt in receipts)
                 await asyncio.sleep(max(0.0, due - time.monotonic()))
@@ -166,14 +167,16 @@ async def look(folder: Path, url: str, agents: Sequence[Agent], blocks: int, mom
         await seen.shows("#modules", f"map {len(agents):,} rows")
         await look_back(seen, url, blocks, moments)
         await seen.click("#columns button", "gold")
-        await look_on(seen, url, agents, "all on the map")
+        for rate in RATES:
+            await look_on(seen, url, agents, "all on the map", rate)
         for _ in range(ZOOMS):
             await seen.click("#in")
-        await look_on(seen, url, agents, "with faces")
+        for rate in RATES:
+            await look_on(seen, url, agents, "with faces", rate)
 
 
 def main() -> None:
-    """Prints five lines."""
+    """Prints seven lines."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--blocks", type=int, default=100_000)
     parser.add_argument("--agents", type=int, default=10_000)
