@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 import uvloop
@@ -14,6 +15,7 @@ from yarl import URL
 
 from agentworld_node.api import limits
 from agentworld_node.api.limits import Readers, while_serving
+from agentworld_node.local.invitations import _secured
 from tests.unit.node.running import PATIENCE, eventually
 
 
@@ -64,14 +66,20 @@ async def test_who_reads_nothing_is_cut_off_and_who_reads_slowly_is_not(monkeypa
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_a_connection_that_is_gone_is_forgotten(run: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
+def test_a_connection_that_is_gone_is_forgotten(
+    run: Callable[..., None], has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "LOOK_SECONDS", 0.01)
+    context = _secured(tmp_path / "share.pem", "127.0.0.1")[0] if has_tls else None
 
     async def watch_one_go() -> None:
         app, watched = web.Application(), Readers()
         app.on_response_prepare.append(watched.note)
-        async with TestClient(TestServer(app)) as client:
-            await client.get("/")
+        server = TestServer(app)
+        await server.start_server(ssl=context)
+        async with TestClient(server) as client:
+            await client.get("/", ssl=False)
             assert watched._still
         async with asyncio.TaskGroup() as tasks:
             watching = tasks.create_task(watched.watch())
