@@ -290,6 +290,14 @@ class TestEvents:
             "no events from height 5 on",
         ]
 
+    async def test_what_many_streams_of_a_client_meet_is_said_once(self, caplog: pytest.LogCaptureFixture) -> None:
+        async with scripted(*[hang_up] * 200, worlds=WORLD) as gateway, GatewayClient(gateway.url) as client:
+            ends = await asyncio.gather(
+                *(anext(client.events(3, patience=0.3)) for _ in range(3)), return_exceptions=True
+            )
+        assert [type(end) for end in ends] == [GatewayUnreachable] * 3
+        assert len(caplog.records) == 1
+
     async def test_a_gateway_that_is_behind_or_of_another_world_is_passed_over(
         self, caplog: pytest.LogCaptureFixture
     ) -> None:
