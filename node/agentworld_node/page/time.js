@@ -81,6 +81,7 @@ const compare = async (height) => compareWith(await read("other", height));
 
 /** Compares what is shown with a scene, which has a `world` if it is of another one. */
 export async function compareWith(found) {
+  if (found?.world) reading.other?.abort(); // a block that is still read would take its place
   if (found) view.other = found;
   // What is compared stands still.
   if (found && !view.past) await visit(scene().height);
