@@ -112,3 +112,16 @@ async def test_rules_follow_each_save(tmp_path: Path, monkeypatch: pytest.Monkey
     async with session(lake, tmp_path / "second") as dev:
         await dev.says("lake goes on with the state that it has")
         assert "lake 1.0.2 is in force" in dev.text()
+
+
+async def test_quiet_shows_where_rules_fail_and_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
+        monkeypatch.delenv(name, raising=False)
+    inn = tmp_path / "inn.py"
+    rules = "from agentworld import *\nstart({'beds': 3})\n@every_beat()\ndef let(inn):\n    inn['beds'] -= 1\n"
+    inn.write_text(f"{rules}    emit('inn.asks', fee=6 // inn['beds'])\n", encoding="utf-8")
+    async with session(inn, tmp_path / "out", "--quiet") as dev:
+        await dev.says("ZeroDivisionError")
+    assert "inn 1.0.0 is in force" in dev.text()
+    assert 'inn.asks {"fee"' not in dev.text()

@@ -104,6 +104,9 @@ async def dev(
     everything: Annotated[
         bool, typer.Option("--all", help="Show all that happens, each time, also who moves where.")
     ] = False,
+    quiet: Annotated[
+        bool, typer.Option("--quiet", help="Of what happens, show only where rules fail, so that links stay in sight.")
+    ] = False,
     share: Share = False,
     output: OutputOption = Output.table,
 ) -> None:
@@ -135,7 +138,7 @@ async def dev(
             loop.add_signal_handler(number, ended.set)
         works: list[asyncio.Task[Any]] = [
             asyncio.create_task(workshop.watch(sources)),
-            asyncio.create_task(workshop.tell(everything=everything or output is Output.json)),
+            asyncio.create_task(workshop.tell(everything=everything or output is Output.json, quiet=quiet)),
             asyncio.create_task(workshop.tell_repeats()),
             asyncio.create_task(ended.wait()),
             *([] if output is Output.json else [asyncio.create_task(follow_keys(address, stays=not world))]),
@@ -284,13 +287,14 @@ class _Workshop:
                     _say(self._output, {"file": str(source.file), "gone": True}, says)
             await asyncio.sleep(LOOK_SECONDS)
 
-    async def tell(self, *, everything: bool) -> None:
+    async def tell(self, *, everything: bool, quiet: bool) -> None:
         """Shows what happens in the world, but for the steps of governance, for ever.
 
         Unless it is ``everything``, moves are left out, and of what is said again and again only the first is shown.
+        Where it is ``quiet``, all but failures of rules is left out.
         """
         async for block in self._client.events(patience=math.inf):
-            for event in block["events"]:
+            for event in filter(is_failure if quiet else None, block["events"]):
                 line = Text.assemble((f"{block['height']}  ", "bold"), told(event))
                 if self._is_told(event) and (everything or self._is_news(event, line)):
                     _say(self._output, event, line)
