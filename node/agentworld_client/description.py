@@ -106,10 +106,16 @@ def _some(schema: Mapping[str, Any]) -> Any:
 
 
 def actions_of(description: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Returns each kind of action, also such as ``lake.*``, with the schema of the last one that names its fields."""
+    """Returns each kind of action, also such as ``lake.*``, with the schema of the last one that names its fields.
+
+    Where none does, it is that of the module whose name the kind has, else of the first.
+    """
     found = dict(description["actions"])
-    for module in description["modules"].values():
-        found |= {kind: one for kind, one in module["actions"].items() if "properties" in one or kind not in found}
+    for module_id, module in description["modules"].items():
+        for kind, one in module["actions"].items():
+            is_own = kind.startswith(f"{module_id}.") and "properties" not in found.get(kind, {})
+            if "properties" in one or kind not in found or is_own:
+                found[kind] = one
     return found
 
 

@@ -225,12 +225,14 @@ export function joinForms(me, position, joined) {
   return HERE.includes(location.hostname) ? [join, bring] : [join];
 }
 
-/** Returns the kinds of actions with their schemas; of several for one kind, the last that names its fields. */
+/** Returns the kinds of actions with their schemas; of several, the last that names fields, else that of its module. */
 function actionsOf({ actions, modules }) {
   const found = new Map(Object.entries(actions));
-  for (const [kind, schema] of Object.values(modules).flatMap((module) => Object.entries(module.actions))) {
-    if (schema.properties || !found.has(kind)) found.set(kind, schema);
-  }
+  for (const [id, module] of Object.entries(modules))
+    for (const [kind, schema] of Object.entries(module.actions)) {
+      const isOwn = kind.startsWith(`${id}.`) && !found.get(kind)?.properties;
+      if (schema.properties || !found.has(kind) || isOwn) found.set(kind, schema);
+    }
   return found;
 }
 
