@@ -7,6 +7,7 @@ it goes on in the background, and the last line is ``demo: ok ...``. A failure i
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import os
 import shlex
@@ -42,6 +43,14 @@ def main() -> int:
     shutil.copytree(EXAMPLE, folder, copy_function=copy_missing, dirs_exist_ok=True)
     os.chdir(folder)
     os.environ["AGENTWORLD_DATA"] = str(folder / "world")
+    lock = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        print(
+            "demo: it runs already, in another terminal, which says its address; Ctrl-C there ends it", file=sys.stderr
+        )
+        return 1
     stays = False
     try:
         stays = play(folder)
@@ -53,6 +62,7 @@ def main() -> int:
     finally:
         if not stays and is_running(folder / "world"):
             run("agentworld", "down")
+        fcntl.flock(lock, fcntl.LOCK_UN)  # what is left in the background would keep it
     if not stays:
         print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {folder}.")
         print("README.md goes on from here, with a town of your own.")
@@ -85,9 +95,13 @@ def play(folder: Path) -> bool:
         )
         if sys.stdin.isatty() and sys.stdout.isatty():
             print(f"  Its laws are in {folder / RULES[0]}: each save is in force a moment later. Ctrl-C ends the town.")
-            rules = subprocess.Popen(shown("agentworld", "dev", *RULES))
+            rules = subprocess.Popen(shown("agentworld", "dev", *RULES, "--quiet"))
             try:
-                if rules.wait():
+                while rules.poll() is None:
+                    if folk.poll() is not None:
+                        raise DemoFailed(f"the people have stopped: {last_line('folk.log')}")
+                    time.sleep(0.2)
+                if rules.returncode:
                     raise DemoFailed(f"`agentworld dev` has ended with exit code {rules.returncode}")
             finally:
                 end(rules)  # and not killed: it has the terminal to set right
@@ -133,6 +147,11 @@ def copy_missing(source: str, target: str) -> None:
     """Copies a file unless it is there."""
     if not Path(target).exists():
         shutil.copy(source, target)
+
+
+def last_line(log: str) -> str:
+    """Returns what a command that was started has said last."""
+    return Path(log).read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
 
 
 def say(title: str, *lines: str) -> None:

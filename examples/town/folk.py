@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import sys
 from collections.abc import Callable
 from typing import Any
 
 from people import NEW, habit
 
 from agentworld_client.agent import ConnectedAgent, connect
-from agentworld_client.errors import ActionNotTaken
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.submit import submit_all
+from agentworld_core.errors import AgentWorldError
 
 NAMES = """
     alma ben cleo dan elsa finn gil hana ivo jana kai lea max nora otto pia quin rita sam tess
@@ -20,7 +22,11 @@ NAMES = """
 """.split()  # noqa: SIM905 - as a list they would take forty lines
 FACES = "🐻🦊🐸🐼🐯🐰🐨🦉🐷🐵🦁🐧🐱"
 COLORS = ["tomato", "steelblue", "orchid", "teal", "darkorange", "slateblue", "olivedrab"]
-NEWS = ["I saw a bear", "wool will be dear", "there will be a feast", "Rex stole a loaf", "rain is coming"]
+NEWS = [
+    *("{} saw a bear", "{} gives a feast", "Rex stole a loaf from {}", "{} is in love with {}", "{} owes {} gold"),
+    *("{} has lost a sheep", "{} sings at night", "{} wants to be mayor", "wool will be dear", "rain is coming"),
+]
+START = "`agentworld dev town.py looks.py` starts it, in another terminal"
 SIDE = 60
 DICE = random.Random()
 
@@ -34,8 +40,8 @@ def wish(one: dict[str, Any], place: list[int], goal: list[int]) -> tuple[str, d
     """Returns what somebody does next: a step on the way, or what is their habit, which may give them another goal."""
     if place != goal:
         return "agent.move", {"to": [at + max(-3, min(3, to - at)) for at, to in zip(place, goal, strict=True)]}
-    if DICE.randrange(100) == 0:
-        return "town.tell", {"news": DICE.choice(NEWS)}
+    if DICE.randrange(25) == 0:
+        return "town.tell", {"news": DICE.choice(NEWS).format(*DICE.sample(NAMES, 2))}
     kind, fields = habit(one, DICE, SIDE)
     if kind == "agent.move":
         goal[:] = fields["to"]
@@ -75,11 +81,18 @@ async def live(folk: list[ConnectedAgent]) -> None:
 async def main(connect: Callable[..., Any] = connect) -> None:
     """Lets all arrive, live and answer."""
     async with connect(agents=NAMES) as folk:
+        if "town" not in (await folk[0].client.description())["modules"]:
+            print(f"This world has no town yet, and people wait for it: {START}", flush=True)
         await asyncio.gather(*(arrive(one, number) for number, one in enumerate(folk)))
         print(f"{len(folk)} people live in the town", flush=True)
         await asyncio.gather(live(folk), *map(answer, folk))
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(KeyboardInterrupt):
-        asyncio.run(main())
+    try:
+        with contextlib.suppress(KeyboardInterrupt):
+            asyncio.run(main())
+    except GatewayUnreachable as error:
+        sys.exit(f"No town is there ({error.message}): {START}")
+    except AgentWorldError as error:
+        sys.exit(f"The people cannot go on: {error}")

@@ -3,7 +3,7 @@
 from agentworld import agent, chance, emit, every_beat, on, on_event, rows
 
 LANDS = [("🌾", "goldenrod"), ("🌲", "seagreen"), ("🐑", "lightsteelblue")]  # as GOODS in town.py
-HOUSES = ["⛺", "🏠", "🏡", "🏰"]  # from one house on, five, ten and fifteen
+HOUSES = [(1, "⛺"), (2, "🏠"), (6, "🏡"), (50, "🏰")]  # from so many houses on
 
 shown = rows("map")  # the page draws the rows of a table with this name
 people = rows("people", "town")
@@ -20,11 +20,11 @@ def till(state, action):
 
 @on("town.build")
 def settle(state, action):
-    """Puts somebody's house where they first built, and lets it grow."""
-    name = action.actor
-    house = shown.setdefault(f"house/{name}", {"position": [*agent(name).position], "label": "", "built": 0})
+    """Puts somebody's house on the plot where they first built, and lets it grow."""
+    plot = [at // 5 * 5 + 3 for at in agent(action.actor).position]
+    house = shown.setdefault(f"house/{action.actor}", {"position": plot, "label": "", "built": 0})
     house["built"] += 1
-    house["icon"] = HOUSES[min(house["built"] // 5, len(HOUSES) - 1)]
+    house["icon"] = [icon for least, icon in HOUSES if house["built"] >= least][-1]
 
 
 @on("town.tell")

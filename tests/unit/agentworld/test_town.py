@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import importlib
+import os
 import re
 import shutil
+import socket
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,6 +20,7 @@ import pytest
 import agentworld
 from agentworld.testing import call
 from agentworld.world import World
+from agentworld_client.description import actions_of
 from agentworld_client.errors import ActionNotTaken
 
 ROOT = Path(__file__).parents[3]
@@ -63,6 +68,34 @@ async def test_folk_arrive_with_faces_live_by_beats_and_answer(town):
     living.cancel()
     with pytest.raises(asyncio.CancelledError):
         await living
+
+
+def test_folk_say_how_to_start_a_town_that_is_not_there(town):
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        there = os.environ | {"AGENTWORLD_GATEWAY": f"http://127.0.0.1:{deaf.getsockname()[1]}"}
+        done = subprocess.run(
+            [sys.executable, town / "folk.py"], env=there, capture_output=True, text=True, check=False
+        )
+    assert "Traceback" not in done.stderr
+    said = done.stderr.splitlines()[-1]
+    assert (done.returncode, "nothing runs there" in said, "agentworld dev town.py" in said) == (1, True, True)
+
+
+def test_a_second_demo_leaves_the_first_alone(tmp_path):
+    first = os.open(tmp_path, os.O_RDONLY)
+    fcntl.flock(first, fcntl.LOCK_EX)
+    words = [sys.executable, ROOT / "hack" / "demo.py", tmp_path]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    os.close(first)
+    assert (done.returncode, done.stdout, "it runs already" in done.stderr) == (1, "", True)
+
+
+async def test_its_laws_say_what_an_action_does_and_not_its_looks(town):
+    async with World([town / "town.py", town / "looks.py"]).connect(agent="ada") as ada:
+        actions = actions_of(await ada.client.description())
+    assert actions["town.build"]["description"].startswith("Makes a house")
+    assert "news" in actions["town.tell"]["properties"]
 
 
 def test_the_gold_of_who_leaves_stays_in_the_town(town):
