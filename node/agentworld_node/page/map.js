@@ -12,7 +12,7 @@ const still = matchMedia("(prefers-reduced-motion: reduce)");
 export class WorldMap {
   constructor(canvas, clicked) {
     this.canvas = canvas;
-    this.pen = canvas.getContext("2d");
+    this.pen = canvas.getContext("2d", { alpha: false }); // much less work without a graphics card
     this.shown = { scene: null, marked: [], tracks: [] };
     this.dots = new Map(); // by agent or key: {look, goal, x, y}, on its way to the goal, and where it is on the canvas
     this.turn = 0;
@@ -35,6 +35,11 @@ export class WorldMap {
     const style = getComputedStyle(document.documentElement);
     const known = {}; // to ask the style costs more than to write a name
     this.colour = (name) => (known[name] ??= style.getPropertyValue(`--${name}`).trim());
+    const probe = new OffscreenCanvas(1, 1).getContext("2d");
+    const { width, height } = this.canvas; // which would be black until there is a scene
+    for (const pen of [probe, this.pen])
+      Object.assign(pen, { fillStyle: this.colour("panel") }).fillRect(0, 0, width, height);
+    [this.ground] = new Int32Array(probe.getImageData(0, 0, 1, 1).data.buffer);
     this.wake();
   }
 
@@ -150,9 +155,10 @@ export class WorldMap {
     const toScreen = ([x, y]) =>
       [width / 2 + (x - this.centre[0]) * this.scale, height / 2 - (y - this.centre[1]) * this.scale];
     pen.setTransform(ratio, 0, 0, ratio, 0, 0);
-    pen.clearRect(0, 0, width, height);
-    this.#grid(width, height, toScreen);
     const seen = this.#move(now, width, height);
+    if (this.radius < SMALLEST) this.#pixels(seen, ratio);
+    else Object.assign(pen, { fillStyle: colour("panel") }).fillRect(0, 0, width, height);
+    this.#grid(width, height, toScreen);
     const labels = new Labels(pen, width, height, colour);
     for (const area of this.areas) this.#area(area, labels);
 
@@ -170,8 +176,7 @@ export class WorldMap {
     const corner = (middle, pixels) => Math.round(middle * ratio - pixels / 2) / ratio; // whole pixels are only copied
     const picture = ({ look, left, top }, pixels = size, wide = pixels / ratio) =>
       pen.drawImage(pictureOf(look, pixels, ground), corner(left, pixels), corner(top, pixels), wide, wide);
-    if (radius < SMALLEST) this.#pixels(seen, ratio);
-    else for (const dot of seen) picture(dot);
+    if (radius >= SMALLEST) for (const dot of seen) picture(dot);
     const special = [...new Set(marked)].map((id) => this.dots.get(id)).filter(Boolean);
     for (const dot of special) {
       pen.beginPath();
@@ -276,17 +281,16 @@ export class WorldMap {
     return found;
   }
 
-  /** Thousands of dots are written as pixels and drawn as one picture, which is twice as fast. */
+  /** Thousands of dots are written as pixels, with the ground, which is several times as fast as to draw them. */
   #pixels(dots, ratio) {
     const { width, height } = this.canvas;
-    if (this.layer?.width !== width || this.layer.height !== height) {
-      this.layer = new OffscreenCanvas(width, height);
+    if (this.image?.width !== width || this.image.height !== height) {
       this.image = new ImageData(width, height);
       this.ink = new Int32Array(this.image.data.buffer);
     }
     const size = Math.round(Math.max(3.2, this.radius) * ratio);
     const { ink } = this;
-    ink.fill(0);
+    ink.fill(this.ground);
     for (const { left: x, top: y, pixel } of dots) {
       const left = Math.round(x * ratio - size / 2), top = Math.round(y * ratio - size / 2);
       if (left < 0 || top < 0 || left + size > width || top + size > height) continue;
@@ -294,8 +298,7 @@ export class WorldMap {
       for (let row = top; row < top + size; row++)
         for (let at = row * width + left, end = at + size; at < end; at++) ink[at] = pixel;
     }
-    this.layer.getContext("2d").putImageData(this.image, 0, 0);
-    this.pen.drawImage(this.layer, 0, 0, this.canvas.clientWidth, this.canvas.clientHeight);
+    this.pen.putImageData(this.image, 0, 0);
   }
 
   #grid(width, height, toScreen) {
