@@ -93,6 +93,6 @@ if __name__ == "__main__":
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(main())
     except GatewayUnreachable as error:
-        sys.exit(f"No town is there ({error.message}): {START}")
+        sys.exit(f"No town is there ({error.message}): {START}. AGENTWORLD_GATEWAY names another address.")
     except AgentWorldError as error:
         sys.exit(f"The people cannot go on: {error}")

@@ -13,6 +13,7 @@ from town import GOODS
 
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
+from agentworld_core.errors import AgentWorldError
 
 NEW = {"goods": {}, "news": "", "houses": 0}
 
@@ -67,4 +68,7 @@ async def main(count: int = 100, days: int = 40) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*map(int, sys.argv[1:])))
+    try:
+        asyncio.run(main(*map(int, sys.argv[1:])))
+    except AgentWorldError as error:
+        sys.exit(f"The people cannot go on: {error}")

@@ -317,7 +317,7 @@ _PARAMETERS: dict[str, tuple[str, dict[str, Any]]] = {
     "from": ("first height", _HEIGHT),
     "to": ("last height", _HEIGHT),
     "kind": ("only events of these kinds, such as agent.*,lake.caught", _FILTER),
-    "agent": ("only what this agent did or met with", _FILTER),
+    "agent": ("only what this agent did or met with", {**_FILTER, "maxLength": 63}),
     "full": ("1 adds what was signed, what it caused, and who signed the block", _FLAG),
     "buckets": ("how many spans at most", {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS}),
     "height": ("that of another state than the newest", {**_HEIGHT, "minimum": 0}),

@@ -256,7 +256,8 @@ class _Source:
 
     def __init__(self, file: Path, parameters: Mapping[str, object] | None):
         if not file.is_file():
-            raise NotFound("there is no such file", field="FILE", value=file)
+            remedy = f"give its path, or go to its folder; this is {Path.cwd()}"
+            raise NotFound("there is no such file", field="FILE", value=file, remedy=remedy)
         self.file = file
         self.parameters = parameters
         self.saves = Saves(file, needed_files)
@@ -274,6 +275,7 @@ class _Workshop:
         self._approver = agents[1]
         self._ours = [agent.actor_id for agent in agents]
         self._output = output
+        self._suggested: set[str] = set()
         self._repeats: Repeats[Text] = Repeats()
 
     async def watch(self, sources: Sequence[_Source]) -> None:
@@ -351,7 +353,8 @@ class _Workshop:
         if kept is not None and kept.state != initial_state(module.code):
             console.print(f"{module_id} goes on with the state that it has; --fresh begins again", style="dim")
         source.start = start
-        if is_first and (first := _example(module)):
+        if is_first and (first := _example(module)) and first[0] not in self._suggested:
+            self._suggested.add(first[0])
             console.print(f"try it: {typed('submit', *first, gateway=self._gateway)}", markup=False)
 
     async def _enact(self, module: ModuleFile) -> tuple[str, int | None]:
