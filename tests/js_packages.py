@@ -44,5 +44,5 @@ def _with_addresses(lock: dict[str, Any]) -> dict[str, Any]:
 def run(*command: str, cwd: Path = ROOT) -> str:
     """Returns what a command prints; it must succeed."""
     result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=240, check=False)
-    assert result.returncode == 0, result.stderr
+    assert result.returncode == 0, (result.returncode, result.stdout, result.stderr)
     return result.stdout

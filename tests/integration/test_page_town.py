@@ -43,8 +43,8 @@ CanvasRenderingContext2D.prototype.fillText = function (text, ...where) {
   if (this.canvas.id === "map") written.add(text);
   write.call(this, text, ...where);
 };
-const clear = CanvasRenderingContext2D.prototype.clearRect;
-CanvasRenderingContext2D.prototype.clearRect = function (...where) {
+const clear = CanvasRenderingContext2D.prototype.setTransform;
+CanvasRenderingContext2D.prototype.setTransform = function (...where) {
   if (this.canvas.id === "map") written.clear();
   clear.apply(this, where);
 };

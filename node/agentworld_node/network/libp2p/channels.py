@@ -131,6 +131,10 @@ class Channels:
     async def accept(self, carrier: INetStream) -> None:
         """Serves the requests of a peer until its stream breaks; a second stream of the peer ends the first."""
         peer_id = carrier.muxed_conn.peer_id
+        # libp2p takes streams before it tells of their connection, and the node refuses those of one that it lacks.
+        with trio.move_on_after(_OPEN_SECONDS):
+            while peer_id not in self._asking:  # noqa: ASYNC110 - seldom, and for a moment
+                await trio.sleep(0.01)
         if peer_id in self._asked:
             self._asked[peer_id].cancel()
         scope = self._asked[peer_id] = trio.CancelScope()
