@@ -43,8 +43,6 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
             await acting
 
 
-# It fails in about one run of five, for a cause that is not known yet.
-@pytest.mark.long
 async def test_a_client_on_js_libp2p_reads_a_world(client: Path, tmp_path: Path) -> None:
     quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "1s", "libp2p": True})
     signing = {"rotation": {"overlap": "1s"}}

@@ -254,7 +254,8 @@ async function main(world, genesisHash, address) {
     prove(newest)
     say({ found: newest.height, announcer: newest.announcer_id })
   } finally {
-    await node.stop()
+    // At times js-libp2p closes everything and never says that it has stopped, for which Node.js would end with 13.
+    await Promise.race([node.stop(), setTimeout(2000)])
   }
 }
 
