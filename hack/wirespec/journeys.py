@@ -13,7 +13,7 @@ from agentworld_core.ledger.chain import SEGMENT_LIMIT
 from agentworld_core.world.modules.records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES
 from agentworld_node.api.limits import MAX_BODY_BYTES
-from agentworld_node.consensus import membership, validator
+from agentworld_node.consensus import board, membership, validator
 from agentworld_node.consensus.reconciliation import CHECKPOINT_LIMIT
 from agentworld_node.gateway import gateway
 from agentworld_node.ledger.records import RECORD_LIMIT
@@ -51,12 +51,16 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     ),
     "directory": (
         Journey(GOSSIP, "`aw.<world>.membership`", membership.MESSAGE_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.membership.draft`", board.BYTES_PER_KEY),
+        Journey(HTTP, "`POST /v1/drafts`", board.BYTES_PER_KEY),
         Journey(HTTP, "`POST /control/v1/directories`", MAX_BODY_BYTES),
         Journey(HTTP, "`GET /v1/directories/{epoch}`"),
         Journey(BLOB, "with the block that carried it", RECORD_LIMIT),
     ),
     "revocation": (
         Journey(GOSSIP, "`aw.<world>.membership.revoke`", membership.MESSAGE_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.membership.draft`", board.BYTES_PER_KEY),
+        Journey(HTTP, "`POST /v1/drafts`", board.BYTES_PER_KEY),
         Journey(HTTP, "`POST /control/v1/revocations`", MAX_BODY_BYTES),
         Journey(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
     ),
@@ -89,7 +93,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
 """The ways of each message, but for the requests between nodes."""
 
 
-DIGEST, NOTHING = "digest of the asker's set", "nothing"
+DIGEST, NOTHING, DRAFT = WORDS = "digest of the asker's set", "nothing", "the genesis as a draft"
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
@@ -107,6 +111,7 @@ REQUESTS = {
     "take_writer": ("writer_transfer", "writer"),
     "transfer_writer": ("writer_transfer", "writer"),
     "lease_changed": (NOTHING, NOTHING),
+    "founding": (NOTHING, DRAFT),
 }
 """Question and answer of each protocol of requests between nodes: messages, or one of the words above."""
 

@@ -21,7 +21,7 @@ from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
 from agentworld_node.network import port
 from agentworld_node.storage import errors as storage_errors
-from wirespec.journeys import DIGEST, GOSSIP, HTTP, JOURNEYS, NETWORK, NOTHING, REQUESTS, SIGNERS
+from wirespec.journeys import GOSSIP, HTTP, JOURNEYS, NETWORK, REQUESTS, SIGNERS, WORDS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
@@ -46,7 +46,7 @@ _COMMON = {
 def ways() -> dict[str, str]:
     """Returns the sections of docs/protocol/wire.md by name."""
     known = {message.name for message in all_messages().values()}
-    unknown = {*JOURNEYS, *itertools.chain(*REQUESTS.values())} - {*known, DIGEST, NOTHING}
+    unknown = {*JOURNEYS, *itertools.chain(*REQUESTS.values())} - {*known, *WORDS}
     if unknown:
         raise SystemExit(f"hack/wirespec/journeys.py speaks of {sorted(unknown)}, which are no messages")
     return {
@@ -103,7 +103,7 @@ def _ways(way: str) -> Iterator[tuple[str, str]]:
 
 def _outside(body: str) -> str:
     """Returns a link to a message from another page, and words as they are."""
-    return body if body in (DIGEST, NOTHING) else f"[{body}](wire-messages.md#{body})"
+    return body if body in WORDS else f"[{body}](wire-messages.md#{body})"
 
 
 def _bytes(count: int) -> str:

@@ -182,6 +182,24 @@ class Reconciliation:
 
 
 @dataclass(frozen=True, kw_only=True)
+class MemberSeen:
+    """Another member as a node sees it; ``height`` is that of the last head heard from it.
+
+    It is ``in_step`` while it can be counted on to vote: it is there, has a key that is not revoked, and has all blocks
+    but those of the last seconds.
+    """
+
+    node_id: str = _said(_text)
+    height: int = _said(_number)
+    connected: bool = _said(_flag)
+    in_step: bool = _said(_flag)
+
+
+def _members_seen(value: object) -> tuple[MemberSeen, ...]:
+    return tuple(map(_part(MemberSeen), _items(value)))
+
+
+@dataclass(frozen=True, kw_only=True)
 class LastAlert:
     """An alert that is not over: the node that it is about, its code, and when it was raised last."""
 
@@ -283,6 +301,8 @@ class NodeStatus:
     mempool_actions: int = _said(_number, "mempool.actions")
     connected_peers: tuple[str, ...] = _said(_texts, "peers.connected")
     expected_peers: int = _said(_number, "peers.expected")
+    members: tuple[MemberSeen, ...] = _said(_members_seen)
+    """The other members of the directory in force; nodes of earlier releases name none."""
     storage_state: str = _said(_text, "storage.state")
     storage_used_percent: int = _said(_number, "storage.used_percent")
     """How full the disk with the data folder is; 0 when that is not known."""

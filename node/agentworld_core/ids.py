@@ -88,6 +88,7 @@ TOPICS = (
     "head",
     "event",
     "membership",
+    "membership.draft",
     "membership.revoke",
     "membership.reconcile",
     "consensus.proposal",

@@ -25,10 +25,13 @@ from agentworld_core.codec import (
     Signature,
     Value,
     bytes_up_to,
+    decode,
     decode_value,
     encode_value,
     items_up_to,
     message,
+    schema_number,
+    schema_table,
 )
 from agentworld_core.errors import InvalidField, MalformedEncoding
 
@@ -134,6 +137,13 @@ class Revocation:
     revoked_at_ms: I64
     requester_id: Id  #: MembershipKey that asked for it
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
+
+
+def directory_or_revocation(data: bytes, *, limit: int) -> Directory | Revocation:
+    """Returns the one of the two documents of governance that the bytes encode; the errors of ``decode``."""
+    if schema_table().get(schema_number(data) or 0) is Revocation:
+        return decode(Revocation, data, limit=limit)
+    return decode(Directory, data, limit=limit)
 
 
 @message(8, "parameters")

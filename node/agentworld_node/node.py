@@ -31,6 +31,7 @@ from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.findings import FaultFinder
 from agentworld_node.alerts.queue import ALERTS, AlertQueue
 from agentworld_node.async_tools import rest
+from agentworld_node.consensus.board import Board
 from agentworld_node.consensus.executor import Executor, WaitingDirectory
 from agentworld_node.consensus.membership import MembershipRole
 from agentworld_node.consensus.progress import Progress
@@ -309,6 +310,7 @@ class Node:
             audit=self.audit,
             refused=self.refused,
         )
+        self.board = Board(ledger=ledger, network=self.network, refused=self.refused)
         self.reconcile_lease = lease_loop(
             # A gateway compares for itself, so that it can tell its clients.
             self._lease_for(self.settings_file.content.reconcile_lease if "validator" in config.roles else ""),
@@ -518,6 +520,7 @@ class Node:
         # 3. Membership, whose decisions the audit log takes, and evidence, which the validator and the sync hand over.
         tasks.create_task(self.audit.run(), name="audit-log")
         self.membership.start(tasks)
+        self.board.start()
         self.revocation_comparer.start(tasks)
         self.evidence.start(tasks)
         # 4. Alerts are about the parts above, and about progress.

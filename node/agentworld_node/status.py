@@ -77,6 +77,7 @@ class StatusReporter:
             mempool_actions=len(node.mempool),
             connected_peers=tuple(node.network.connected()),
             expected_peers=len(node.peers_file.content),
+            members=sync.presence.members(but=node.config.node_id),
             storage_state="full" if ledger.full else "ok",
             storage_used_percent=int(100 * used_ratio(node)),
             storage_checked=node.healer.is_whole,

@@ -384,7 +384,7 @@ def _path_parameters(path: str) -> list[dict[str, Any]]:
 
 
 def _request_body(path: str) -> dict[str, Any]:
-    if not path.startswith("/v1/"):
+    if path != "/v1/actions":
         return {_CBOR: {}}
     action = {"$ref": "#/components/schemas/Action"}
     several = {"type": "object", "required": ["actions"], "properties": {"actions": {"type": "array", "items": action}}}

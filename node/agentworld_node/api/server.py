@@ -17,13 +17,22 @@ from aiohttp import web
 from agentworld_client.documents import document, receipt_document
 from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
 from agentworld_core.alerts.commands import AlertsCommand
-from agentworld_core.codec import decode_value, encode
+from agentworld_core.codec import decode_value, encode, encode_value
 from agentworld_core.consensus.equivocation import evidence_id
 from agentworld_core.errors import AgentWorldError, Busy, InvalidField, MalformedEncoding, NonceUsed, NotFound, TooLarge
 from agentworld_core.ids import check_hash, is_hash
-from agentworld_core.messages import ActionEnvelope, BlockBundle, Blocks, Directory, Receipt, Revocation
+from agentworld_core.messages import (
+    ActionEnvelope,
+    BlockBundle,
+    Blocks,
+    Directory,
+    Receipt,
+    Revocation,
+    directory_or_revocation,
+)
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.mempool import Waiting
+from agentworld_core.signing import unsigned_id
 from agentworld_core.world.modules.apply import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.alerts import Alerts
@@ -63,6 +72,7 @@ from agentworld_node.api.requests import (
     packed,
 )
 from agentworld_node.async_tools import offload
+from agentworld_node.consensus.board import BYTES_PER_KEY
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
 from agentworld_node.ledger.state_view import Moment
 from agentworld_node.node import Node
@@ -302,6 +312,33 @@ async def revocations(request: web.Request) -> web.Response:
     """Returns every revocation statement that this node holds, sorted by key id."""
     ledger = request.app[NODE].ledger
     return _answer(request, ledger.revocations.as_message(ledger.genesis.world_id))
+
+
+async def drafts(request: web.Request) -> web.Response:
+    """Returns the directories and revocations that wait for signatures, as far as this node has heard of them."""
+    held = request.app[NODE].board.drafts()
+    if requests.CBOR in request.headers.get("Accept", ""):
+        return web.Response(body=encode_value([data for _, data in held]), content_type=requests.CBOR)
+    return web.json_response({"drafts": [_draft_document(draft) for draft, _ in held]})
+
+
+async def offer_draft(request: web.Request) -> web.Response:
+    """Takes a directory or revocation that a governance key has signed, as CBOR, and passes it on for others to sign.
+
+    Nodes keep it for a minute, so it is offered again until it is complete.
+    """
+    check_kind(request, (requests.CBOR,))
+    try:
+        draft = directory_or_revocation(await request.app[LIMITS].body(request), limit=BYTES_PER_KEY)
+    except (MalformedEncoding, TooLarge) as error:
+        raise naming_body(error, f"send one directory or revocation in {requests.CBOR}") from None
+    held = await request.app[NODE].board.offer(draft)
+    return web.json_response({"hash": unsigned_id(held), "signers": [item.key_id for item in held.signatures]})
+
+
+def _draft_document(draft: Directory | Revocation) -> dict[str, Any]:
+    kind = "directory" if isinstance(draft, Directory) else "revocation"
+    return {"kind": kind, "hash": unsigned_id(draft), **document(draft)}
 
 
 async def audit(request: web.Request) -> web.Response:
@@ -562,6 +599,8 @@ OPERATIONS = (
     Operation(web.get("/v1/blocks/{block}", block), media=_MESSAGE),
     Operation(web.get("/v1/directories/{epoch}", directory), media=_MESSAGE),
     Operation(web.get("/v1/revocations", revocations), media=_MESSAGE),
+    Operation(web.get("/v1/drafts", drafts), media=_MESSAGE),
+    Operation(web.post("/v1/drafts", offer_draft)),
     Operation(web.get("/v1/audit", audit), query=("sequence", "limit")),
     Operation(web.get("/v1/dead-letters", dead_letters), query=("sequence", "limit")),
     Operation(web.get("/v1/state", state_entries), query=("prefix", "after", "limit", "height", "since")),

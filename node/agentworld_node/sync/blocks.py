@@ -39,6 +39,7 @@ from agentworld_node.metrics import Metrics
 from agentworld_node.signer import NodeKeyring
 from agentworld_node.sync.asking import PeerAsker, question_of
 from agentworld_node.sync.last_copy import LastCopy
+from agentworld_node.sync.presence import Presence
 
 log = logging.getLogger(__name__)
 
@@ -118,6 +119,7 @@ class Synchronizer:
 
         Those are applied that lead further than all before them, as soon as the node has no block to fetch any more.
         """
+        self.presence = Presence(self.ledger, self.asker.network)
         self._followed = 0  # the height of the last of these
         self._world_id = self.ledger.genesis.world_id
         self._claims: dict[str, int] = {}  # by peer, the height it says it has; only of peers that are ahead
@@ -213,6 +215,7 @@ class Synchronizer:
             head = decode(WorldHeadAnnounce, payload, limit=HEAD_LIMIT)
             if head.world_id != self._world_id:
                 raise WrongWorld("the head is of another world", field="world_id", value=head.world_id)
+            self.presence.heard(peer_id, head.height)
             if head.height <= self.ledger.height:
                 self._on_known_head(head)
             elif not self._on_newer_head(peer_id, head):
@@ -268,6 +271,7 @@ class Synchronizer:
     async def _announce_forever(self) -> None:
         while True:
             await self.announce()
+            self.presence.tick(self.network_height if self.in_touch else None)
             connected, own = set(self.asker.network.connected()), self.ledger.height
             self._claims = {peer: height for peer, height in self._claims.items() if peer in connected and height > own}
             await rest(ANNOUNCE_SECONDS)

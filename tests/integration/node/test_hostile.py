@@ -29,6 +29,7 @@ TOPICS = (
     "action",
     "head",
     "membership",
+    "membership.draft",
     "membership.revoke",
     "consensus.vote",
     "consensus.proposal",

@@ -13,6 +13,7 @@ from agentworld_client.status import (
     Head,
     LastAlert,
     MemberRevocations,
+    MemberSeen,
     NodeStatus,
     Reconciliation,
     ReplayState,
@@ -57,6 +58,7 @@ DOCUMENT: dict[str, Any] = {
     "consensus": {"state": "Prevotes", "message": "waits", "stalled": True},
     "mempool": {"actions": 6},
     "peers": {"connected": ["12D4", "12D5"], "expected": 3},
+    "members": [{"node_id": "aurora-1", "height": 7, "connected": True, "in_step": True}],
     "storage": {
         "state": "ok",
         "used_percent": 81,
@@ -138,6 +140,7 @@ STATUS = NodeStatus(
     mempool_actions=6,
     connected_peers=("12D4", "12D5"),
     expected_peers=3,
+    members=(MemberSeen(node_id="aurora-1", height=7, connected=True, in_step=True),),
     storage_state="ok",
     storage_used_percent=81,
     storage_checked=True,

@@ -27,7 +27,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import TOPICS, protocol
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch, HeadConflict
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_node.consensus import parts
+from agentworld_node.consensus import board, parts
 from agentworld_node.consensus.membership import SharedRevocations
 from agentworld_node.lease import handover
 from agentworld_node.network import lookup
@@ -56,6 +56,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         lookup.GET_PROVIDERS,
         lookup.GET_VALUES,
         lookup.PUT_VALUE,
+        board.FOUNDING,
     ]
     assert used == [
         "/aw/rr/1.0.0/get_blocks",
@@ -75,6 +76,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         "/aw/rr/1.0.0/get_providers",
         "/aw/rr/1.0.0/get_values",
         "/aw/rr/1.0.0/put_value",
+        "/aw/rr/1.0.0/founding",
     ]
 
 
@@ -85,6 +87,7 @@ def test_there_are_these_topics_and_no_others() -> None:
         "head",
         "event",
         "membership",
+        "membership.draft",
         "membership.revoke",
         "membership.reconcile",
         "consensus.proposal",

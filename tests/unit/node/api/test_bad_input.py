@@ -30,7 +30,7 @@ from tests.unit.node.running import PATIENCE, MemoryWorld, memory_world
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 CBOR, JSON = "application/cbor", "application/json"
-POSTS = ("/v1/actions", "/control/v1/directories", "/control/v1/revocations")
+POSTS = ("/v1/actions", "/v1/drafts", "/control/v1/directories", "/control/v1/revocations")
 
 # As they stand in a request line, for every parameter in paths and queries.
 ANY_TEXT = ("from", "prefix", "after", "kind", "agent")

@@ -1,0 +1,192 @@
+"""The board of drafts: what it takes, how it merges and passes on, for how long, and how much of each key."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from agentworld_client.clock import unix_ms
+from agentworld_client.errors import GatewayError
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.codec import encode
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.ids import topic
+from agentworld_core.membership import drafts
+from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory
+from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
+from agentworld_core.signing import add_signature, unsigned_id
+from agentworld_node.api.requests import errors_as_json
+from agentworld_node.consensus.board import DRAFTS_PER_KEY, FOUNDING, GOSSIP, REVOCATION_LASTS_MS, Board
+from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
+from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
+from tests.unit.node import material
+from tests.unit.node.rig import ME, Rig, rig
+from tests.unit.node.running import eventually, get, memory_world
+
+TOPIC = topic("aurora", GOSSIP)
+FIRST = first_directory(dict.fromkeys(VOTERS, 1), governance=("gov", "ann", "bob"), threshold=2)
+GENESIS = add_signature(make_genesis(FIRST), signer("ann"))
+NEXT = next_directory(FIRST, DirectoryChanges(), now_ms=2000)
+
+
+@pytest.fixture
+async def it(tmp_path: Path) -> AsyncIterator[Rig]:
+    async with rig(tmp_path, Chain(GENESIS)) as made:
+        yield made
+
+
+@pytest.fixture
+def board(it: Rig) -> Board:
+    made = Board(ledger=it.ledger, network=it.network, refused=it.refusals)
+    made.start()
+    return made
+
+
+def directory(*by: str, **fields: object) -> Directory:
+    return signed(dataclasses.replace(NEXT, **fields), *by)
+
+
+def revocation(*by: str, of: str = "a", age_ms: int = 0, **fields: object) -> Revocation:
+    bare = dataclasses.replace(statement(signer(of).key_id), signatures=(), revoked_at_ms=unix_ms() - age_ms, **fields)
+    return signed(bare, *by)
+
+
+def held(board: Board) -> list[Directory | Revocation]:
+    return [document for document, _ in board.drafts()]
+
+
+async def test_copies_merge_their_good_signatures_also_of_a_proposed_governance(board: Board) -> None:
+    governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
+    await board.offer(directory("ann", "eve", governance=governance))
+    copy = directory("ann", "new", governance=governance)
+    forged = KeySignature(signer("gov").key_id, bytes(64))
+    await board.offer(dataclasses.replace(copy, signatures=(*copy.signatures, forged)))
+    await board.offer(directory("bob", governance=governance))
+    assert held(board) == [directory("ann", "bob", "new", governance=governance)]
+
+
+async def test_what_cannot_come_to_count_is_refused(it: Rig, board: Board) -> None:
+    it.ledger.revocations.add(statement(signer("bob").key_id, "gov", "ann"))
+    governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
+    refused = [
+        ("unauthorized", directory()),
+        ("unauthorized", directory("eve")),
+        ("unauthorized", directory("bob")),
+        ("unauthorized", directory("new", governance=governance)),
+        ("unauthorized", dataclasses.replace(directory("ann"), reason="changed")),
+        ("outdated", FIRST),
+        ("early", directory("ann", epoch=3)),
+        ("expired", directory("ann", expires_at_ms=2001)),
+        ("invalid_field", directory("ann", activation_delay=0)),
+        ("wrong_world", revocation("ann", world_id="another")),
+        ("outdated", revocation("ann", of="bob")),
+        ("expired", revocation("ann", age_ms=REVOCATION_LASTS_MS)),
+        ("early", revocation("ann", age_ms=-REVOCATION_LASTS_MS)),
+    ]
+    for reason, document in refused:
+        with pytest.raises(AgentWorldError) as caught:
+            await board.offer(document)
+        assert caught.value.reason == reason, document
+    assert held(board) == []
+
+
+async def test_a_draft_stays_a_minute_after_a_signed_copy_was_heard(board: Board) -> None:
+    await board.offer(directory("ann"))
+    await asyncio.sleep(50)
+    await board.offer(directory("ann"))
+    await asyncio.sleep(50)
+    with pytest.raises(AgentWorldError, match="no valid one"):
+        await board.offer(dataclasses.replace(NEXT, signatures=(KeySignature(signer("ann").key_id, bytes(64)),)))
+    assert held(board) == [directory("ann")]
+    await asyncio.sleep(11)
+    assert held(board) == []
+
+
+async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(it: Rig, board: Board) -> None:
+    both, by_bob, done = revocation("ann", "bob"), revocation("bob", of="b"), revocation("ann", of="bob")
+    mortal = directory("ann", expires_at_ms=unix_ms() + 5000)
+    for document in (both, by_bob, done, mortal, directory("ann")):
+        await board.offer(document)
+    assert len(held(board)) == 5
+    await asyncio.sleep(6)
+    it.ledger.revocations.add(signed(done, "gov"))
+    left = signed(dataclasses.replace(both, signatures=()), "ann")
+    assert held(board) == [left, directory("ann")]
+    it.chain.commit(directory=directory("gov", "ann"))
+    await it.apply(*it.chain.bundles)
+    assert held(board) == [left]
+
+
+async def test_one_key_cannot_crowd_out_another_not_even_with_what_that_has_co_signed(board: Board) -> None:
+    own = directory("ann")
+    await board.offer(own)
+    for number in range(5 * DRAFTS_PER_KEY):
+        await board.offer(directory("bob", reason=f"alone {number}"))
+        await board.offer(directory("bob", "ann", reason=f"together {number}"))
+    assert own in held(board)
+    assert directory("bob", reason=f"alone {number}") in held(board)
+    assert len(held(board)) == 2 * DRAFTS_PER_KEY
+
+
+async def test_a_key_has_room_for_so_many_bytes(board: Board) -> None:
+    revoked = tuple(RevokedKey(f"{number:032x}", "0" * 64) for number in range(4096))
+    for number in range(4):
+        await board.offer(directory("bob", revoked=revoked, reason=str(number)))
+    assert [document.reason for document in held(board)] == ["2", "3"]
+
+
+async def test_an_offer_is_gossiped_when_it_is_news_or_after_ten_seconds_and_checked_once(
+    it: Rig, board: Board, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heard, checked, verify = [], [], drafts.verify_bytes
+    monkeypatch.setattr(drafts, "verify_bytes", lambda *given: checked.append(given) or verify(*given))
+    (await it.peer("peer-a")).subscribe(TOPIC, lambda _peer, payload: heard.append(payload))
+    for by in ("ann", "ann", "bob", *["ann"] * 12):
+        await board.offer(directory(by))
+        await asyncio.sleep(1)
+    assert heard == [encode(directory("ann")), *[encode(directory("ann", "bob"))] * 2]
+    assert len(checked) == 2
+
+
+async def test_gossip_is_taken_and_who_sends_rubbish_is_not_listened_to(it: Rig, board: Board) -> None:
+    honest, liar, document = await it.peer("peer-a"), await it.peer("peer-b"), revocation("ann")
+    await liar.publish(TOPIC, b"rubbish")
+    await eventually(lambda: it.refused(GOSSIP))
+    await liar.publish(TOPIC, encode(directory("bob")))
+    await honest.publish(TOPIC, encode(document))
+    assert await eventually(lambda: held(board)) == [document]
+
+
+@pytest.mark.usefixtures("board")
+async def test_who_asks_for_the_founding_gets_the_genesis(it: Rig) -> None:
+    answer = await (await it.peer("peer-a")).request(ME, FOUNDING, b"anything", timeout=5)
+    assert answer == drafts.Draft(document=GENESIS).encode()
+
+
+async def test_what_one_node_is_offered_the_others_list(tmp_path: Path) -> None:
+    async with memory_world(material.Material(tmp_path)) as world:
+        documents = [material.next_epoch(world.material.genesis.directory), material.revocation(signer("a").key_id)]
+        async with world.nodes["v0"].client() as one, world.nodes["v1"].client() as other:
+            for document in documents:
+                await one.offer_draft(document)
+            await eventually(lambda: len(world.nodes["v1"].node.board.drafts()) == 2)
+            assert await other.drafts() == documents
+            with pytest.raises(GatewayError, match="sign it before you offer it"):
+                await one.offer_draft(material.revocation(signer("a").key_id, by="eve"))
+        listed = json.loads((await get(world.nodes["v1"].url, "/v1/drafts"))[1])["drafts"]
+        assert [item["kind"] for item in listed] == ["directory", "revocation"]
+        assert [item["hash"] for item in listed] == [unsigned_id(document) for document in documents]
+        assert not world.nodes["v1"].node.ledger.revocations, "nothing on the board counts"
+
+
+async def test_a_node_of_an_earlier_release_has_no_drafts() -> None:
+    app = web.Application(middlewares=[errors_as_json])
+    async with TestServer(app) as server, GatewayClient(f"http://127.0.0.1:{server.port}") as client:
+        assert await client.drafts() == []

@@ -1,0 +1,74 @@
+"""What a node says of the other members: who can be counted on to vote, at rest, under load, and when one is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.status import MemberSeen, NodeStatus
+from agentworld_node.sync.blocks import ANNOUNCE_SECONDS
+from agentworld_node.sync.presence import HEARD_MS, Presence
+from tests.unit.core.membership.worlds import signer, statement
+from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
+from tests.unit.node.rig import Rig, rig
+from tests.unit.node.running import eventually, memory_world
+
+
+@pytest.fixture
+async def it(tmp_path: Path) -> AsyncIterator[Rig]:
+    async with rig(tmp_path) as made:
+        yield made
+
+
+def in_step(presence: Presence) -> list[str]:
+    return [member.node_id for member in presence.members(but="d") if member.in_step]
+
+
+async def test_who_falls_behind_is_not_in_step_however_fast_the_world_is(it: Rig) -> None:
+    presence = Presence(it.ledger, it.network)
+    for height in range(100, 1000, 100):
+        presence.tick(height)
+        presence.heard("peer-a", height - 50)
+        presence.heard("peer-b", min(height, 300))
+        await asyncio.sleep(ANNOUNCE_SECONDS)
+    assert in_step(presence) == ["a"]
+
+
+async def test_who_is_connected_and_silent_or_without_blocks_or_keys_is_not_in_step(it: Rig) -> None:
+    presence = Presence(it.ledger, it.network)
+    for name in "abc":
+        await it.peer(f"peer-{name}")
+    presence.tick(5)
+    presence.heard("peer-a", 5)
+    presence.heard("peer-b", 5)
+    assert in_step(presence) == ["a", "b"]
+    it.ledger.revocations.add(statement(signer("b").key_id, "gov"))
+    assert in_step(presence) == ["a"]
+    await asyncio.sleep(HEARD_MS / 1000 + 0.1)
+    assert presence.members(but="d")[0] == MemberSeen(node_id="a", height=5, connected=True, in_step=False)
+
+
+async def test_the_status_follows_the_members_from_before_the_first_block_on(tmp_path: Path) -> None:
+    material = Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
+    async with memory_world(material, start=False) as world:
+        await world.start("v0", "v1", "v2")
+
+        async def seen() -> dict[str, tuple[int, bool]]:
+            async with world.nodes["v0"].client() as client:
+                members = NodeStatus.from_json(await client.status()).members
+            return {member.node_id: (member.height, member.in_step) for member in members}
+
+        await eventually(lambda: world.nodes["v0"].node.not_ready() is None)
+        assert await seen() == {"v1": (0, True), "v2": (0, True), "v3": (0, False)}
+        await world.commit("v0", registrations(1)[1])
+        assert [is_there for _, is_there in (await seen()).values()] == [True, True, False]
+        await world.start("v3")
+        await asyncio.sleep(30)
+        assert await seen() == dict.fromkeys(("v1", "v2", "v3"), (1, True))
+        await world.nodes["v1"].kill()
+        world.hub.partition([peer_id("v0"), peer_id("v3")], [peer_id("v2")])
+        assert await seen() == {"v1": (1, False), "v2": (1, False), "v3": (1, True)}
