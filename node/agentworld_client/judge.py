@@ -20,6 +20,7 @@ from agentworld_client.status import (
     NodeStatus,
     StorageSummary,
     have_all,
+    in_step,
     progress_of,
     storage_of,
 )
@@ -27,10 +28,11 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.membership.directory import find_member, is_quorum, quorum_weight, total_weight
 from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import parties, party_of, risks
 from agentworld_core.membership.rotation import RefusedChange, is_at_rest
 from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
 from agentworld_core.planning.changes import fixed_modules, not_effective, without_effect
-from agentworld_core.planning.cluster import NodePlan, Topology
+from agentworld_core.planning.cluster import NodePlan, Topology, tolerated_faults
 from agentworld_core.planning.membership import FORCE_REMOVE, TOO_MANY_LEAVING
 
 STALLED_MS = 300_000
@@ -68,6 +70,25 @@ class Situation(Observation):
         """True when the node is a member, at the head, and has a key that counts."""
         status = self.statuses.get(node.name)
         return status is not None and status.in_sync and status.voting and self.is_member(node)
+
+    @property
+    def present(self) -> list[str]:
+        """The ids of all members that can vote: those of this home, and those of others that its nodes see in step."""
+        others = [name for name in in_step(self.statuses.values()) if name in self.membership.elsewhere]
+        return sorted({*others, *(node.node_id for node in self.validators if self.can_vote(node))})
+
+    @property
+    def others_away(self) -> list[str]:
+        """The ids of the members that others run and that cannot be counted on now."""
+        present = self.present
+        return [name for name in self.membership.elsewhere if name not in present]
+
+    @property
+    def tolerates(self) -> int:
+        """How many members the whole world may lose, whichever they are."""
+        if self.directory is None or not self.membership.elsewhere:
+            return self.topology.tolerates
+        return tolerated_faults((member.weight for member in self.directory.members), self.directory.fault_model)
 
     def is_ready(self, node: NodePlan) -> bool:
         """True when the node can vote and its home has nothing against it."""
@@ -251,8 +272,10 @@ def judge(now: Situation, before: Stored, *, found: Iterable[Condition] = ()) ->
     """
     quorum = [*_quorum(now, before)]
     found = [*found, *about_manifests(now.topology, now.genesis), *_progressing(now)]
-    found += [*_directory(now), *_revocations(now, before)]
+    found += [*_directory(now), *_revocations(now, before), *_others(now)]
     said = {item.reason: item.message for item in reversed(found)}
+    if now.topology.party and now.genesis is not None:
+        said.pop(reasons.SIGNATURES_MISSING, "")  # any party may propose, and nobody has to agree
     found += [true(reasons.DEGRADED, reason, said[reason]) for reason in _NEED_A_PERSON if reason in said]
     found += [true(reasons.DEGRADED, *fault) for fault in (*_faults(now), *_away(now, before))]
     return [*_beginning(now, found), *quorum, *found, *_ready(now, quorum), *_moving(now), *_alerts(now, before)]
@@ -287,9 +310,9 @@ def about_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
     if topology.warnings:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, _joined(topology.warnings))
     fixed = without_effect(world, genesis.parameters) if genesis else []
-    if genesis and fixed_modules(world.spec.genesis, genesis.modules):
+    if genesis and not topology.party and fixed_modules(world.spec.genesis, genesis.modules):
         fixed.append("spec.genesis.modules")
-    if genesis and bool(world.spec.genesis.state) != bool(split_modules(genesis.modules)[1]):
+    if genesis and not topology.party and bool(world.spec.genesis.state) != bool(split_modules(genesis.modules)[1]):
         fixed.append("spec.genesis.state")
     paths = not_effective(world)
     paths += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
@@ -327,11 +350,14 @@ def _faults(now: Situation) -> Iterator[tuple[str, str]]:
         yield reasons.REMOVAL_REFUSED, f"{says}{remedy if _goes_on_without(now, now.refusal) else ''}"
     members = now.directory.members if now.directory is not None else ()
     # A key that no directory trusts any more does no harm, while the proof stays for ever.
-    counting = [(member.member_id, key.key_id) for member in members for key in member.keys]
-    for validator, key_id in counting:
+    counting = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
+    for validator, party, key_id in counting:
         if (validator, key_id) in now.double_votes:
             says = f"{validator} has signed two different votes with the key {key_id}, which still counts"
             remedy = "revoke it (spec.revoked of its MembershipKey) and find out who else holds it"
+            if validator in now.membership.elsewhere:
+                remove = f"agentworld governance prepare remove {party or validator}"
+                remedy = f"have those who run it revoke it, or throw them out: `{remove}`"
             yield reasons.EQUIVOCATION, f"{says}: {remedy}; `agentworld evidence list` shows the proof"
 
 
@@ -375,11 +401,13 @@ def _quorum(now: Situation, before: Stored) -> Iterator[Condition]:
     if lost := _lost_blocks(now):
         yield false(kind, reasons.BLOCKS_LOST, lost)
         return
-    able = [node.node_id for node in now.validators if now.can_vote(node)]
+    able = now.present
     weight = sum(member.weight for member in now.directory.members if member.member_id in able)
     needed, total = quorum_weight(now.directory), total_weight(now.directory)
     if weight < needed:
         answering = [status.node_id for status in now.statuses.values()]
+        others = [item for status in now.statuses.values() for item in status.members if item.connected]
+        answering += [item.node_id for item in others if item.node_id in now.membership.elsewhere]
         unable = [member.member_id for member in now.directory.members if member.member_id not in able]
         away = [name for name in unable if name not in answering]
         # Who runs may only be waiting for the others, so the message does not name it among them.
@@ -389,11 +417,23 @@ def _quorum(now: Situation, before: Stored) -> Iterator[Condition]:
         yield false(kind, reason, f"{says}. No block is committed until they do; {_loss(now)}")
 
 
+def _others(now: Situation) -> Iterator[Condition]:
+    """Yields what the members that others run mean for the world. Of their nodes nothing else is known here."""
+    if now.membership.in_force is None:
+        return
+    if away := now.others_away:
+        says = f"others run these members, which are away or behind: {listing(away)}. Ask them to bring them back"
+        yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, says)
+    if found := _joined(risks(now.membership.in_force)):
+        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, found)
+
+
 def _why_no_quorum(now: Situation, before: str) -> str:
     """Returns the reason for a missing quorum; a world of few validators lacks it whenever one is restarted."""
     if before not in _HAD_QUORUM:
         return reasons.STARTING
     away = [node.name for node in now.topology.members if not (now.can_vote(node) or now.is_suspended(node))]
+    away += now.others_away
     is_planned = before in (reasons.AS_EXPECTED, reasons.RESTARTING) and {*away} <= {*now.restarting}
     return reasons.RESTARTING if is_planned else reasons.QUORUM_LOST
 
@@ -444,7 +484,10 @@ def _progressing(now: Situation) -> Iterator[Condition]:
     if leaving and now.refusal is None:
         yield true(kind, reasons.LEAVING, f"they leave the list of members, then their nodes stop: {listing(leaving)}")
     joining = [node.name for node in now.topology.members if now.directory and not now.is_member(node)]
-    if joining:
+    if now.directory and now.topology.party and now.topology.party not in parties(now.directory):
+        says = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
+        yield true(kind, reasons.NOT_ADMITTED, f"{says}, for `agentworld governance prepare admit`")
+    elif joining:
         yield true(kind, reasons.JOINING, f"syncing before they vote: {listing(joining)}")
     starting = [node.name for node in now.topology.members if not now.is_suspended(node) and not now.is_ready(node)]
     if starting:

@@ -13,7 +13,8 @@ Each pass starts from what is there, so a home that is killed anywhere continues
 stored before any node receives it: no epoch gets a second document while the first may still come into force.
 
 Where people keep governance keys elsewhere, a document may lack signatures. It then waits where all signers find it,
-and each pass takes over what they have signed.
+and each pass takes over what they have signed. In a shared world every document lacks some at first: nodes pass it to
+the other parties' homes, each of which signs what ``agentworld_core.membership.cosigning`` says.
 """
 
 from __future__ import annotations
@@ -28,20 +29,25 @@ from typing import Any, Protocol, TypeVar, cast
 from agentworld_client.clock import parse_time
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus
+from agentworld_client.status import NodeStatus, in_step
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import MembershipKey
+from agentworld_core.membership.cosigning import Cosigner, History
 from agentworld_core.membership.directory import (
+    FORKED,
+    OUTDATED,
     DirectoryChanges,
     check_next_directory,
     check_proposal,
     check_threshold,
     find_member,
+    is_shared,
     revoked_key,
     trusted_key_ids,
 )
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
+from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.membership.rotation import KeyRing, NodeReport, Rotation, RotationProgress, Wait
 from agentworld_core.messages import Directory, Genesis, GenesisModule, KeyEntry, Revocation, RevokedKey
@@ -57,6 +63,7 @@ from agentworld_core.planning.membership import (
     build_next,
     keys_in_use,
     may_follow,
+    members_elsewhere,
     next_rotation_ms,
     node_of_key,
     plan_membership,
@@ -68,6 +75,11 @@ log = logging.getLogger(__name__)
 
 REFUSED_MS = 10_000
 """How long no other directory is signed after one that every node refused for good."""
+
+_NAME_TAKEN = (
+    "put a copy of it back, or have the others admit a new card with --replace. If this home never was the party"
+    " {party}, that name is taken: choose another"
+)
 
 _T = TypeVar("_T")
 _Signable = TypeVar("_Signable", Directory, Revocation)
@@ -196,6 +208,10 @@ class MembershipPass:
     """When a wait of a rotation is over, or the next rotation begins."""
     unsigned: tuple[Draft, ...] = ()
     """Documents that wait for signatures of keys that are kept elsewhere."""
+    elsewhere: tuple[str, ...] = ()
+    """The ids of the members that others run."""
+    history: History = field(default_factory=History)
+    """What the epochs up to ``directory`` tell together."""
 
     @property
     def in_force(self) -> Directory | None:
@@ -222,7 +238,11 @@ class _Driver:
         self._topology = seen.topology
         self._keys = {key.name: key for key in keys_in_use(seen.topology)}
         self._validators = [node for node in seen.topology.nodes if node.kind == "validator"]
+        self._brought: list[Draft] = []
         self._copies: list[Draft] = []
+        self._history = History()
+        self._elsewhere: list[str] = []
+        self._passed: list[Directory | Revocation] = []
         self._reports = {
             name: NodeReport(
                 epoch=status.directory.epoch,
@@ -239,13 +259,10 @@ class _Driver:
     async def run(self, before: MembershipPass, *, acting: bool) -> MembershipPass:
         # 1. Follow the directories.
         signed = self._home.signed()
-        brought = _copies(self._home)
-        self._copies = [*before.unsigned, *brought]
-        proven = await self._directory_in_force(before.directory)
-        # Nodes of a restored world begin with the directory of the genesis. By that nobody judges keys, and nothing is
-        # signed: the world has had the next epochs already.
-        heights = [status.head.height for status in self._seen.statuses.values()]
-        behind = proven is not None and max(heights, default=0) < self._seen.members_known_at
+        self._brought = _copies(self._home)
+        self._copies = [*before.unsigned, *self._brought]
+        proven = await self._directory_in_force(before)
+        behind = proven is not None and self._is_behind(proven)
         current = None if behind else proven
         if current is not None:
             signed = replace(signed, revocations=self._own(current, signed.revocations, before.statements))
@@ -255,20 +272,32 @@ class _Driver:
         found = MembershipPass(
             directory=proven,
             behind=behind,
+            history=self._history,
+            elsewhere=tuple(self._elsewhere),
             wrong_keys=lost,
             lost=tuple(name for name, _ in lost),
             active={name: self._active_key(name, current) for name in self._keys},
             peer_ids=self._peer_ids(current),
             statements=signed.revocations,
         )
-        if current is None:
-            if acting and self._seen.genesis is not None:
-                # Validators start with a key folder, before any of them can name a directory.
-                return replace(found, active=await self._write_key_folders(found.active, ()))
-            return found
+        if current is not None:
+            return await self._step(current, found, before, signed, acting=acting)
+        if acting and self._seen.genesis is not None:
+            # Validators start with a key folder, before any of them can name a directory.
+            return replace(found, active=await self._write_key_folders(found.active, ()))
+        return found
+
+    async def _step(
+        self, current: Directory, found: MembershipPass, before: MembershipPass, signed: Signed, *, acting: bool
+    ) -> MembershipPass:
         # 2. Revoke.
         statements = {**signed.revocations, **await self._learned(current, signed.revocations)}
-        others = self._prepared_by_people(current, brought, statements)
+        if is_shared(current):
+            self._passed = await self._passed_by_nodes()
+            others = self._cosigner(current, statements, acting=acting).waiting(self._brought, self._passed)
+            self._copies += others
+        else:
+            others = self._prepared_by_people(current, self._brought, statements)
         complete = [draft.document for draft in others if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
         found = replace(
@@ -299,37 +328,61 @@ class _Driver:
         mine = [draft.file_name for draft in found.unsigned]
         waiting = (*found.unsigned, *(draft for draft in others if draft.lacks() and draft.file_name not in mine))
         await self._home.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
+        if is_shared(current):
+            await self._offer(self._cosigner(current, found.statements), waiting)
         return replace(found, unsigned=waiting)
 
     # Step 1: the directory in force, and what follows from it
 
-    async def _directory_in_force(self, known: Directory | None) -> Directory | None:
-        """Returns the newest directory that a node proves, None when no node does."""
+    async def _directory_in_force(self, before: MembershipPass) -> Directory | None:
+        """Returns the newest directory that a node proves, None when no node does; notes history and who runs whom."""
         genesis = self._seen.genesis
         if genesis is None:
             return None
-        current = known or genesis.directory
+        current = before.directory or genesis.directory
+        self._history = before.history if before.directory else History().then(None, current)
         for name, report in sorted(self._reports.items(), key=lambda item: (-item[1].epoch, item[0])):
             try:
-                return await follow_directories(self._home.client(name), current, report.epoch)
+                while current.epoch < report.epoch:
+                    earlier, current = (
+                        current,
+                        await follow_directories(self._home.client(name), current, current.epoch + 1),
+                    )
+                    self._history = self._history.then(earlier, current)
             except AgentWorldError as error:
                 log.warning("the directories of node %s: %s", name, error)
+            else:
+                held = {*self._key_ids(), *self._seen.peer_ids.values()}
+                self._elsewhere = members_elsewhere(self._topology, genesis.directory, current, held)
+                return current
         return None
+
+    def _is_behind(self, proven: Directory) -> bool:
+        """True while nodes may know older members alone. By these nobody judges keys, and nothing is signed.
+
+        Nodes of a restored world begin with the directory of the genesis, and so do those of a party that comes late.
+        """
+        if is_shared(proven) and not any(report.in_sync for report in self._reports.values()):
+            return True
+        heights = [status.head.height for status in self._seen.statuses.values()]
+        return max(heights, default=0) < self._seen.members_known_at
 
     async def _recover(self, current: Directory, revoked: Collection[str]) -> tuple[tuple[str, InvalidField], ...]:
         """Has copies taken up of keys that nodes trust and this home has lost; returns which it has not, and why."""
-        wrong = []
+        wrong = [(node.key, _taken(node.node_id)) for node in self._validators if node.node_id in self._elsewhere]
         for name, trusted in self._lost(current, revoked).items():
             try:
                 await self._home.recover(self._keys[name], trusted)
             except InvalidField as error:
+                if is_shared(current) and name in self._topology.governance_keys:
+                    error.remedy = _NAME_TAKEN.format(party=self._topology.party)
                 wrong.append((name, error))
         return tuple(wrong)
 
     def _lost(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
         """Returns the keys that nodes trust, newest first, of each MembershipKey of which none of them is here."""
         found = {}
-        for node in self._validators:
+        for node in [node for node in self._validators if node.node_id not in self._elsewhere]:
             member = find_member(current, node.node_id)
             trusted = [key for key in member.keys if key.key_id not in revoked] if member is not None else []
             held = [signer.key_id for signer in self._home.signers(node.key).values()]
@@ -348,6 +401,10 @@ class _Driver:
         names, _ = _governance_names(self._home, self._topology)
         trusted = [key for key in current.governance if key.key_id not in revoked]
         unknown = [key for key in trusted if key.key_id not in names]
+        if is_shared(current):
+            own, name = governance_keys(current).get(self._topology.party), self._topology.governance_keys[0]
+            held = [signer.key_id for signer in self._home.signers(name).values()]
+            return {name: [key for key in trusted if key.key_id == own and own not in held]}
         if len(trusted) - len(unknown) >= current.governance_threshold:
             return {}
         having = {names[key.key_id] for key in trusted if key not in unknown}
@@ -395,7 +452,17 @@ class _Driver:
     def _present(self) -> list[str]:
         """Returns the validators that can decide now."""
         reports = self._reports
-        return [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
+        own = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
+        return [*own, *self._others()]
+
+    def _others(self) -> dict[str, NodeReport]:
+        """Returns the members that others run and that are in step, each with the epoch of a node that sees it so."""
+        return {
+            name: NodeReport(epoch=status.directory.epoch, in_sync=True)
+            for status in sorted(self._seen.statuses.values(), key=lambda status: status.directory.epoch)
+            for name in in_step([status])
+            if name in self._elsewhere
+        }
 
     def _own(
         self, current: Directory, stored: Mapping[str, Revocation], proven: Mapping[str, Revocation]
@@ -486,9 +553,14 @@ class _Driver:
             requester_id=request.key,
             signatures=(),
         )
-        if not request.entry.at:
+        begun = [copy.document for copy in self._copies if isinstance(copy.document, Revocation)]
+        if is_shared(current):
+            # From its time on it waits for the others, whatever the manifest says; then it is made anew.
+            cosigner = self._cosigner(current, revoked)
+            begun = [item for item in begun if item.requester_id == request.key and cosigner.fits(item)]
+            unsigned = replace(unsigned, revoked_at_ms=self._seen.now_ms)
+        if is_shared(current) or not request.entry.at:
             # The statement that people are signing already has a time.
-            begun = (copy.document for copy in self._copies if isinstance(copy.document, Revocation))
             times = (item.revoked_at_ms for item in begun if item.key_id == unsigned.key_id)
             unsigned = replace(unsigned, revoked_at_ms=next(times, unsigned.revoked_at_ms))
         others = [*revoked, request.entry.key_id]
@@ -508,6 +580,9 @@ class _Driver:
 
     def _waiting(self, document: Directory | Revocation, current: Directory, revoked: Collection[str]) -> Draft | None:
         """Returns the draft of a document that lacks signatures which keys that are kept elsewhere can give."""
+        if is_shared(current):
+            draft = self._cosigner(current, revoked).draft(document)
+            return draft if draft.lacks() else None
         names, elsewhere = _governance_names(self._home, self._topology)
         draft = Draft(document=document, current=current, revoked=tuple(sorted(revoked)), names=names)
         return draft if any(key.key_id in elsewhere for lack in draft.lacks() for key in lack.keys) else None
@@ -544,6 +619,40 @@ class _Driver:
             return None
         return self._with_copies(pending, current, revoked)
 
+    # Documents of a shared world
+
+    def _cosigner(self, current: Directory, revoked: Collection[str], *, acting: bool = True) -> Cosigner:
+        signers = governance_signers(self._home, self._topology) if acting else []
+        return Cosigner(
+            party=self._topology.party,
+            current=current,
+            history=self._history,
+            revoked={*revoked, *(item.key_id for item in current.revoked)},
+            signers=signers,
+            key_ids=self._key_ids(),
+            peer_ids=list(self._seen.peer_ids.values()),
+            now_ms=self._seen.now_ms,
+        )
+
+    async def _passed_by_nodes(self) -> list[Directory | Revocation]:
+        """Returns the documents that any party offers, as the nodes here have heard them."""
+        found: list[Directory | Revocation] = []
+        for name in sorted(self._reports):
+            try:
+                found += [item for item in await self._home.client(name).drafts() if item not in found]
+            except AgentWorldError as error:
+                log.warning("the documents that wait at node %s: %s", name, error)
+        return found
+
+    async def _offer(self, cosigner: Cosigner, waiting: Iterable[Draft]) -> None:
+        """Has the nodes pass on what was signed here."""
+        offered = [draft.document for draft in waiting if cosigner.offers(draft, self._passed)]
+        for document in [item for item in offered if not isinstance(item, Genesis)]:
+            for name in sorted(self._reports):
+                # A node that is a block ahead refuses it, and one of an earlier release passes nothing on.
+                if refusal := await _refusal(name, self._home.client(name).offer_draft(document)):
+                    log.debug("node %s passes no document on: %s", name, refusal.error)
+
     async def _publish_revocations(
         self, current: Directory, statements: Mapping[str, Revocation]
     ) -> tuple[tuple[str, Refusal], ...]:
@@ -578,15 +687,17 @@ class _Driver:
         reports = self._reports
         # A lost key gets a successor as long as governance can sign that nodes trust it.
         governs = all(self._keys[name].spec.purpose == "Validator" for name in found.lost)
+        taken = [node.key for node in self._validators if node.node_id in self._elsewhere]
+        own = [node for node in self._validators if node.name in reports and node.key not in taken]
         return MembershipInputs(
             topology=self._topology,
             current=current,
             pending=found.pending,
-            reports={node.node_id: reports[node.name] for node in self._validators if node.name in reports},
+            reports=self._others() | {node.node_id: reports[node.name] for node in own},
             rings={
                 name: replace(self._home.ring(name), active_key_id=found.active[name])
                 for name in self._keys
-                if name not in found.lost or governs
+                if name not in taken and (name not in found.lost or governs)
             },
             peer_ids={
                 node.node_id: found.peer_ids[node.name] for node in self._validators if node.name in found.peer_ids
@@ -594,6 +705,7 @@ class _Driver:
             revoked=_revoked(current, found.statements),
             replace_first=found.revocations.replace_first,
             lost=found.lost,
+            elsewhere=self._elsewhere,
             now_ms=self._seen.now_ms,
         )
 
@@ -642,6 +754,10 @@ class _Driver:
                 log.warning("directory epoch %d of %s: %s", current.epoch + 1, current.world_id, error)
                 found = replace(found, refused_directory=Refusal(error=error))
             else:
+                draft = self._waiting(proposed, current, found.statements) if is_shared(current) else None
+                if draft is not None:
+                    # Others propose for this epoch too, and a block decides. So it binds this home to nothing.
+                    return replace(found, unsigned=(*found.unsigned, draft))
                 log.info("directory epoch %d of %s: %s", proposed.epoch, proposed.world_id, proposed.reason)
                 found = replace(found, pending=proposed, moved=True)
         signed = Signed(revocations=found.statements, directory=found.pending)
@@ -659,6 +775,8 @@ class _Driver:
             return found
         # Nothing can put it in force any more, so another may be signed for its epoch.
         await self._home.store(replace(signed, directory=None))
+        if is_shared(current) and refusal.error.reason in (FORKED, OUTDATED):
+            return replace(found, pending=None)  # another party was first
         return replace(found, pending=None, refused_directory=refusal, refused_until_ms=self._seen.now_ms + REFUSED_MS)
 
     def _next_directory(
@@ -666,6 +784,8 @@ class _Driver:
     ) -> Directory:
         """Returns the signed next epoch; a change of governance needs the signatures of the old keys and the new."""
         unsigned = build_next(current, changes, now_ms=self._seen.now_ms)
+        if is_shared(current):
+            return cast("Directory", self._cosigner(current, statements).proposal(unsigned, self._copies).document)
         trusted = (*current.governance, *unsigned.governance)
         proposed = sign_for_governance(self._home, self._topology, unsigned, trusted, revoked=statements)
         check = check_next_directory if self._waiting(proposed, current, statements) is None else check_proposal
@@ -701,6 +821,15 @@ class _Driver:
             kept = {n: signer for n, signer in signers.items() if signer.key_id == signing or signer.key_id not in over}
             await self._home.write_key_folder(node, kept, signing)
         return chosen
+
+
+def _taken(member_id: str) -> InvalidField:
+    """Returns the error that a manifest names a validator which is not of this home."""
+    remedy = (
+        "give this Validator another id. If the member was of this home, and its keys and its identity are lost, take"
+        f" it out first: agentworld governance prepare remove {member_id}"
+    )
+    return InvalidField(f"{member_id} is a member that somebody else runs, and gets no key here", remedy=remedy)
 
 
 async def _refusal(node: str, request: Awaitable[Any]) -> Refusal | None:

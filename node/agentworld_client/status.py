@@ -422,6 +422,12 @@ def storage_of(
     )
 
 
+def in_step(statuses: Iterable[NodeStatus]) -> list[str]:
+    """Returns the members that can be counted on to vote, as any of these nodes sees them that is at the head."""
+    seen = [member for status in statuses if status.in_sync for member in status.members]
+    return sorted({member.node_id for member in seen if member.in_step})
+
+
 def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> bool:
     """True when these nodes are enough to vote, and one of them holds all blocks: nothing is lost with any other."""
     able = [status.node_id for status in statuses if status.in_sync and status.voting]

@@ -141,12 +141,17 @@ def peer_id_of(public_key: bytes) -> str:
     return _base58(PEER_PREFIX + public_key)
 
 
-def check_peer_id(text: str) -> str:
-    """Returns the text; raises InvalidField unless it is the peer id of an Ed25519 public key."""
+def is_peer_id(text: str) -> bool:
+    """True for the peer id of an Ed25519 public key."""
     number = 0
     for letter in text[:64]:
         number = 58 * number + _BASE58.find(letter)
-    if peer_id_of((number % 2**256).to_bytes(32, "big")) != text:
+    return peer_id_of((number % 2**256).to_bytes(32, "big")) == text
+
+
+def check_peer_id(text: str) -> str:
+    """Returns the text; raises InvalidField unless it is the peer id of an Ed25519 public key."""
+    if not is_peer_id(text):
         raise InvalidField("is not a peer id", field="peer_id", value=text, remedy="a peer id begins with 12D3Koo")
     return text
 

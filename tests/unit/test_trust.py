@@ -83,6 +83,24 @@ def test_each_row_has_tests() -> None:
     assert names == list(TESTS)
 
 
+NEVER = (
+    "test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_not_run",
+    "test_silence_in_a_manifest_removes_nobody_elses_validator",
+    "test_no_party_reaches_a_quorum_or_the_threshold",
+    "test_no_private_key_leaves_its_home",
+    "test_no_home_joins_under_another_genesis_than_it_was_given",
+    "test_no_world_that_one_party_founded_passes_for_nobodys",
+    "test_no_lease_of_a_home_counts_in_a_shared_world",
+)
+
+
+def test_each_thing_that_is_never_possible_has_a_test() -> None:
+    listed = (ROOT / "docs/trust.md").read_text(encoding="utf-8").partition("Never possible:")[2]
+    tests = (ROOT / "tests/unit/membership/test_parties.py").read_text(encoding="utf-8")
+    assert len(re.findall(r"^\d+\. ", listed, re.MULTILINE)) == len(NEVER)
+    assert all(f"def {name}(" in tests for name in NEVER)
+
+
 @pytest.mark.parametrize("name", [name for names in TESTS.values() for name in names])
 def test_it_is_there(name: str) -> None:
     file, _, function = name.partition("::")

@@ -40,6 +40,7 @@ from agentworld_core.manifests.fields import (
 )
 from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, ValidatorTemplate
 from agentworld_core.manifests.window_spec import WindowSpec
+from agentworld_core.membership.parties import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
 from agentworld_core.world.state import NONCES_GROW, RULES, STATE_RULES
@@ -484,6 +485,23 @@ class GovernanceSpec:
             )
 
 
+_address = matching(ADDRESS_PATTERN, "is not an address", "use host:port or [ipv6]:port", limit=MAX_ADDRESS)
+
+
+@dataclass(frozen=True, kw_only=True)
+class JoinSpec:
+    """The shared world of which this World is one party."""
+
+    #: Hash of the genesis of that world; no other is taken. While it is absent the party makes its keys, shows its card
+    #: and waits.
+    genesis_hash: Annotated[str, content_identifier] = ""
+    #: Addresses (host:port) of nodes of that world, to begin with. Its members are found without them from then on.
+    peers: Annotated[tuple[str, ...], names(_address, 64)] = ()
+    #: Where the other parties reach the validators of this one (host:port): the first is that of <world>-0, and so on.
+    #: A validator without one has to reach a quorum of the others.
+    addresses: Annotated[tuple[str, ...], names(_address, 100)] = ()
+
+
 @dataclass(frozen=True, kw_only=True)
 class UpdateStrategySpec:
     """When pods are replaced after an edit, or for a new image of the operator."""
@@ -525,6 +543,9 @@ class WorldSpec:
             " proposals, or make another World instead",
         ),
     ] = GenesisSpec()
+    #: Be one party of a world that several run together, and make no genesis. The name of this resource is that of the
+    #: party, and worldId that of the world. Members, threshold and fault model are then up to all parties.
+    join: JoinSpec | None = None
     validators: ValidatorsSpec = ValidatorsSpec()  #: The validators that the operator makes.
     consensus: ConsensusSpec = ConsensusSpec()  #: How blocks are agreed on.
     mempool: MempoolSpec = MempoolSpec()  #: Actions that wait for a block.

@@ -21,6 +21,8 @@ BYZANTINE = "Byzantine"
 CRASH = "Crash"
 FIRST_EPOCH = 1
 MAX_ACTIVATION_DELAY = 1024
+GOVERNED_BY = "governance="
+"""Begins the role by which a member of a shared world names the governance key of its party (``parties``)."""
 _MAX_TOTAL_WEIGHT = 2**63 - 1
 _MODELS = f"use {BYZANTINE} or {CRASH}"
 
@@ -51,11 +53,29 @@ def is_quorum(directory: Directory, member_ids: Collection[str]) -> bool:
     return weight >= quorum_weight(directory)
 
 
+def label_of(member: Member, prefix: str) -> str:
+    """Returns what follows a prefix in a role of a member, empty where it has no such role."""
+    return next((role.removeprefix(prefix) for role in member.roles if role.startswith(prefix)), "")
+
+
+def governance_of(member: Member) -> str:
+    """Returns the id of the governance key of a member's party, empty in a world of one home."""
+    return label_of(member, GOVERNED_BY)
+
+
+def is_shared(directory: Directory) -> bool:
+    """True for a world of several parties."""
+    return bool(directory.members) and all(map(governance_of, directory.members))
+
+
 def missing_voters(directory: Directory, key_ids: Collection[str]) -> list[str]:
-    """Returns the members that have none of these keys, if the others are no quorum: no new key could be brought in."""
+    """Returns the members that have none of these keys, if the others are no quorum: no new key could be brought in.
+
+    In a shared world none is missing: the other parties have theirs, and no home is to make any for them.
+    """
     missing = [item.member_id for item in directory.members if not any(key.key_id in key_ids for key in item.keys)]
     others = [item.member_id for item in directory.members if item.member_id not in missing]
-    return [] if is_quorum(directory, others) else missing
+    return [] if is_quorum(directory, others) or is_shared(directory) else missing
 
 
 def quorum_of(total: int, fault_model: str) -> int:
@@ -143,7 +163,7 @@ def check_first_directory(directory: Directory) -> None:
         raise StateMismatch("the first epoch has no predecessor", field="previous_hash", value=directory.previous_hash)
     if directory.activation_delay == 0:
         raise InvalidField("must be at least 1 block", field="activation_delay", value=0)
-    _check_shape(directory)
+    check_shape(directory)
     _check_signers(directory, directory.governance)
     _check_governance(directory, directory)
 
@@ -180,7 +200,7 @@ def check_proposal(current: Directory, proposed: Directory) -> None:
     if proposed.previous_hash != expected:
         says = f"must be {expected}"
         raise StateMismatch(says, field="previous_hash", value=proposed.previous_hash, reason=FORKED)
-    _check_shape(proposed)
+    check_shape(proposed)
     if proposed.rules < current.rules:
         raise StateMismatch(f"must be {current.rules} or more", field="rules", value=proposed.rules)
     kept = {(item.key_id, item.statement) for item in proposed.revoked}
@@ -211,7 +231,8 @@ def is_expired(directory: Directory, now_ms: int) -> bool:
     return directory.expires_at_ms is not None and now_ms >= directory.expires_at_ms
 
 
-def _check_shape(directory: Directory) -> None:
+def check_shape(directory: Directory) -> None:
+    """Raises a typed error that names the field unless a directory is well formed, whoever has signed it."""
     check_id(directory.world_id, field="world_id")
     if directory.fault_model not in (BYZANTINE, CRASH):
         raise InvalidField("is not a fault model", field="fault_model", value=directory.fault_model, remedy=_MODELS)

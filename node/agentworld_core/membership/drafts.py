@@ -14,9 +14,13 @@ from typing import TypeVar
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number, schema_table
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
-from agentworld_core.membership.directory import check_proposal, governance_changed, usable_governance
+from agentworld_core.membership.directory import check_proposal, governance_changed, is_shared, usable_governance
+from agentworld_core.membership.parties import check_shares, governance_keys
 from agentworld_core.messages import Directory, Genesis, KeyEntry, KeySignature, Revocation
-from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, verify_bytes
+from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, unsigned_id, verify_bytes
+
+WAITS_MS = 14 * 24 * 3_600_000
+"""So long a document of a shared world waits for signatures; nothing else takes one back."""
 
 _T = TypeVar("_T", bound=Directory | Revocation | Genesis)
 _Group = tuple[Sequence[KeyEntry], int]
@@ -49,9 +53,17 @@ class Draft:
         """The name of the draft where all signers find it."""
         if isinstance(self.document, Genesis):
             return "genesis.cbor"
+        # Parties may propose different things at the same time.
+        which = f"-{unsigned_id(self.document)[:8]}" if self.is_shared else ""
         if isinstance(self.document, Directory):
-            return f"directory-{self.document.epoch}.cbor"
-        return f"revocation-{self.document.key_id}.cbor"
+            return f"directory-{self.document.epoch}{which}.cbor"
+        return f"revocation-{self.document.key_id}{which}.cbor"
+
+    @property
+    def is_shared(self) -> bool:
+        """True for a document of a world of several parties."""
+        directory = self.document.directory if isinstance(self.document, Genesis) else self.current
+        return directory is not None and is_shared(directory)
 
     @property
     def title(self) -> str:
@@ -82,14 +94,23 @@ class Draft:
         ]
         return " and ".join(dict.fromkeys(groups))
 
+    def may_sign(self, key_id: str) -> bool:
+        """True for a key whose signature counts."""
+        return any(key.key_id == key_id for keys, _ in self._groups() for key in keys)
+
     def signed(self, signer: Signer) -> Draft:
-        """Returns the draft with a signature more; Unauthorized when the key may not sign it."""
-        if all(key.key_id != signer.key_id for keys, _ in self._groups() for key in keys):
+        """Returns the draft with a signature more; Unauthorized when the key may not sign it.
+
+        Raises InvalidField for what would let one party of a shared world decide alone.
+        """
+        if not self.may_sign(signer.key_id):
             may = ", ".join(dict.fromkeys(self.name_of(key.key_id) for keys, _ in self._groups() for key in keys))
             raise Unauthorized(
                 f"may not sign {self.title}", field="key", value=signer.key_id, remedy=f"use the key of {may}"
             )
         document = self.document
+        if self.is_shared and not isinstance(document, Revocation):
+            check_shares(document.directory if isinstance(document, Genesis) else document)
         if isinstance(document, Genesis) and self._lacks(document.directory):
             document = dataclasses.replace(document, directory=add_signature(document.directory, signer))
             if self._lacks(document.directory):
@@ -134,6 +155,10 @@ class Draft:
         if governance_changed(current, document):
             # The new keys prove that they can sign the epoch after this one.
             groups.append((usable_governance(document, self.revoked), document.governance_threshold))
+        if is_shared(current):
+            # A party comes in with its own signature, which its home gives when its nodes are in step.
+            new = set(governance_keys(document).values()).difference(governance_keys(current).values())
+            groups += [((key,), 1) for key in document.governance if key.key_id in new]
         return groups
 
     def _lacks(self, document: Directory | Revocation | Genesis) -> tuple[Lack, ...]:
@@ -184,10 +209,11 @@ def read_draft(data: bytes, *, file: str) -> Draft:
 
 def same_document(one: Draft, other: Draft) -> bool:
     """True when two drafts are copies of one document, with the same signatures or others."""
-    return _bare(one.document) == _bare(other.document)
+    return bare(one.document) == bare(other.document)
 
 
-def _bare(document: Directory | Revocation | Genesis) -> Directory | Revocation | Genesis:
+def bare(document: _T) -> _T:
+    """Returns a document without any signature, a genesis also without those of its directory."""
     if isinstance(document, Genesis):
         document = dataclasses.replace(document, directory=unsigned(document.directory))
     return unsigned(document)

@@ -33,6 +33,7 @@ _WAITS = {
     "NodesToConfirm": "{names} must confirm the new key",
     "SignerToSwitch": "{names} must sign with the new key",
     "Overlap": "the old key stays trusted until {until}",
+    "NotAdmitted": "the other parties have yet to admit {names}",
     "JoiningToSync": "{names} must catch up before joining",
 }
 

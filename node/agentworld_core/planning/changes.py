@@ -15,6 +15,9 @@ from agentworld_core.manifests.world_spec import GenesisSpec, WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
 from agentworld_core.planning.cluster import EFFECTIVE_ROLES, GENESIS_FIELDS
 
+_UP_TO_ALL = ("spec.consensus.faultModel", "spec.governance.threshold", "spec.governance.rules")
+"""What no party of a shared world says for itself."""
+
 
 def check_change(old: Resource, new: Resource, *, settled: bool = True) -> list[InvalidField]:
     """Returns everything that forbids writing ``new`` over ``old``; an empty list allows it.
@@ -43,11 +46,18 @@ def check_change(old: Resource, new: Resource, *, settled: bool = True) -> list[
                 " World instead",
             )
         )
+    if settled and isinstance(old, World) and isinstance(new, World) and _pinned(old) != _pinned(new):
+        says = "cannot be added, removed or given another genesisHash once the world is initialized"
+        violations.append(InvalidField(says, field="spec.join", remedy="leave it as it was, or make another World"))
     if isinstance(old, Validator) and isinstance(new, Validator):
         violations += new.spec.refused_edits(old.spec)
     if isinstance(old, MembershipKey) and isinstance(new, MembershipKey):
         violations += new.spec.refused_edits(old.spec, settled=settled)
     return violations
+
+
+def _pinned(world: World) -> str | None:
+    return None if world.spec.join is None else world.spec.join.genesis_hash
 
 
 def without_effect(world: World, parameters: Parameters) -> list[str]:
@@ -74,4 +84,5 @@ def not_effective(resource: Resource) -> list[str]:
     given = set_fields(resource.spec)
     # Keys are kept beside the blocks, and without a bucket nowhere.
     lonely = ["spec.backup"] if resource.spec.backup.recipients and resource.spec.storage.object_store is None else []
+    lonely += [path for path in _UP_TO_ALL if path in given and resource.spec.join is not None]
     return lonely + [idle for idle, _ in marked(WorldSpec, Unused) if any(path.startswith(idle) for path in given)]

@@ -13,12 +13,14 @@ from collections.abc import Iterable, Iterator
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
+from agentworld_core.ids import is_peer_id
 from agentworld_core.manifests.fields import Parameter, marked, set_fields
 from agentworld_core.manifests.member_specs import MembershipKeySpec, ValidatorSpec
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Validator, World
-from agentworld_core.manifests.world_spec import FollowerSpec, WorldSpec
+from agentworld_core.manifests.world_spec import FollowerSpec, GenesisSpec, WorldSpec
 from agentworld_core.membership.directory import quorum_of
-from agentworld_core.messages import MAX_MEMBERS, Parameters
+from agentworld_core.membership.parties import address_of, party_named, party_of
+from agentworld_core.messages import MAX_MEMBERS, Directory, Parameters
 from agentworld_core.planning.node_config import ROLES, LeaseConfig, NodeConfig, NodeSettings, half_of
 from agentworld_core.world.state import RULES
 
@@ -63,6 +65,8 @@ class NodePlan:
     weight: int = 0
     key: str = ""
     leaving: bool = False
+    address: str = ""
+    """Where the other parties of a shared world reach it."""
 
     @property
     def votes(self) -> bool:
@@ -89,6 +93,11 @@ class Topology:
     warnings: tuple[str, ...]
     overruled: tuple[str, ...] = ()
     """Fields that people have set on the Validators of a World whose template decides about them."""
+
+    @property
+    def party(self) -> str:
+        """The name under which this home is one party of a shared world; empty where the world is all its own."""
+        return "" if self.world.spec.join is None else self.world.name
 
     @property
     def staying(self) -> tuple[NodePlan, ...]:
@@ -138,7 +147,7 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
         nodes += [NodePlan(name=name, node_id=name, kind=kind, roles=roles) for name in replicas]
     staying = [node for node in nodes if node.votes and not node.leaving]
     tolerates = tolerated_faults((node.weight for node in staying), world.spec.consensus.fault_model)
-    if staying and tolerates == 0:
+    if staying and tolerates == 0 and world.spec.join is None:
         needed = 4 if world.spec.consensus.fault_model == "Byzantine" else 3
         warnings.append(
             f"the world stops when {'one of its validators' if len(staying) > 1 else 'its only validator'} is lost;"
@@ -158,7 +167,11 @@ def plan_world(world: World, validators: Iterable[Validator], keys: Iterable[Mem
         governance_keys=governance_key_names(world),
         parameters=world_parameters(world),
         tolerates=tolerates,
-        problems=(*_key_problems(world, all_validators, all_keys), *_node_problems(world, nodes)),
+        problems=(
+            *_key_problems(world, all_validators, all_keys),
+            *_node_problems(world, nodes),
+            *_party_problems(world, nodes, all_keys),
+        ),
         warnings=tuple(warnings),
     )
 
@@ -213,6 +226,21 @@ def live_settings(topology: Topology) -> NodeSettings:
     suspended = tuple(item.spec.validator_id for item in topology.validators if item.spec.suspend)
     sections = [name for name in vars(spec) if name in vars(NodeSettings())]
     return NodeSettings(**{name: getattr(spec, name) for name in sections}, suspended=suspended)
+
+
+def peers_elsewhere(topology: Topology, directory: Directory | None) -> list[dict[str, object]]:
+    """Returns the rows of the list of peers for the nodes of other parties, by the newest directory that is known."""
+    join = topology.world.spec.join
+    if join is None:
+        return []
+    members = () if directory is None else directory.members
+    rows: list[dict[str, object]] = [
+        {"node_id": item.member_id, "peer_id": item.peer_id, "addresses": [address_of(item)], "roles": list(item.roles)}
+        for item in members
+        if party_of(item) != topology.party and address_of(item) and is_peer_id(item.peer_id)
+    ]
+    named = [*join.addresses, *map(address_of, members)]
+    return rows + [{"peer_id": "", "addresses": [address]} for address in join.peers if address not in named]
 
 
 def is_surplus(world: World, validator: Validator) -> bool:
@@ -322,6 +350,8 @@ def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) 
     # Who votes executes in any case, and its image may be of the first release, whose nodes refuse the role executor.
     # Those without effect stay too: without them every pod that has one would look outdated.
     roles = [role for role in validator.spec.roles if role in ROLES and not (votes and role == "executor")]
+    given = world.spec.join.addresses if world.spec.join else ()
+    addresses = {f"{world.name}-{number}": address for number, address in enumerate(given)}
     return NodePlan(
         name=validator.name,
         node_id=validator.spec.validator_id,
@@ -331,7 +361,24 @@ def _validator_node(world: World, validator: Validator, key_of: dict[str, str]) 
         weight=validator.spec.weight,
         key=key_of[validator.name],
         leaving=validator.spec.drain or validator.metadata.deleting or is_surplus(world, validator),
+        address=addresses.get(validator.spec.validator_id, ""),
     )
+
+
+def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKey]) -> Iterator[InvalidField]:
+    if world.spec.join is None:
+        return
+    for node in nodes:
+        if node.votes and party_named(node.node_id) != world.name:
+            remedy = f"use {world.name}-NUMBER: a party runs its own validators alone"
+            yield InvalidField("is no id of this party", field="spec.validatorId", value=node.node_id, remedy=remedy)
+    names = governance_key_names(world)
+    if len(names) > 1 or any(key.spec.public_key for key in keys if key.name in names):
+        says = "a party has one governance key, which its home keeps: it signs the rotations of all with it"
+        yield InvalidField(says, field="spec.governance.keys", remedy="name one without publicKey, or none")
+    if world.spec.genesis != GenesisSpec():
+        says = "a party makes no genesis"
+        yield InvalidField(says, field="spec.genesis", remedy="remove it; `agentworld found -f` takes it for all")
 
 
 def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField]:

@@ -8,13 +8,16 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.first_state import FirstState, taken_over
-from agentworld_core.ledger.genesis import inherited_state
+from agentworld_core.ledger.genesis import check_genesis, genesis_hash, inherited_state
 from agentworld_core.manifests.fields import InvalidManifest, read
+from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ArtifactSpec, GenesisSpec, ModuleSpec
-from agentworld_core.membership.directory import first_directory
+from agentworld_core.membership.cards import Card
+from agentworld_core.membership.directory import check_shape, first_directory, is_shared
+from agentworld_core.membership.parties import check_shares, majority
 from agentworld_core.messages import (
     GENESIS_LIMIT,
     Genesis,
@@ -25,7 +28,7 @@ from agentworld_core.messages import (
     pieces_of,
     split_modules,
 )
-from agentworld_core.planning.cluster import NodePlan, Topology
+from agentworld_core.planning.cluster import NodePlan, Topology, world_parameters
 from agentworld_core.signing import Signer, add_signature
 from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.genesis_modules import check_module, check_size
@@ -50,6 +53,8 @@ def build_genesis(
     """
     if topology.problems:
         raise topology.problems[0]
+    if topology.party:
+        raise InvalidField("a party makes no genesis", field="spec.join")
     for node in topology.members:
         if node.name not in peer_ids:
             raise InvalidField("has no identity yet", field="peer_ids", value=node.name)
@@ -79,6 +84,61 @@ def build_genesis(
     )
     inherited_state(genesis)
     return genesis
+
+
+def shared_genesis(
+    world: World, cards: Sequence[Card], *, threshold: int | None, created_at_ms: int, modules: Sequence[GenesisModule]
+) -> Genesis:
+    """Returns the unsigned genesis of the parties of these cards; a manifest says all but who they are.
+
+    Raises InvalidField where one party could decide alone.
+    """
+    names = [card.party for card in cards]
+    for name in names:
+        if names.count(name) > 1:
+            raise InvalidField("two cards have this name", field="CARD", value=name, remedy="give each party's once")
+    directory = first_directory(
+        world.spec.world_id,
+        [member for card in cards for member in card.members],
+        [card.governance for card in cards],
+        threshold=threshold or majority(len(cards)),
+        fault_model=world.spec.consensus.fault_model,
+        issued_at_ms=created_at_ms,
+    )
+    check_shares(directory)
+    check_shape(directory)
+    genesis = Genesis(
+        world_id=directory.world_id,
+        created_at_ms=created_at_ms,
+        # The members propose in turn: leases of several homes would outbid each other for ever.
+        parameters=dataclasses.replace(world_parameters(world), leaseless=True),
+        directory=directory,
+        signatures=(),
+        modules=tuple(modules),
+    )
+    inherited_state(genesis)
+    return genesis
+
+
+def check_founded_together(genesis: Genesis) -> None:
+    """Raises InvalidField unless a genesis, signed or not, is of several parties of which none has more power."""
+    if not is_shared(genesis.directory) or not genesis.parameters.leaseless:
+        says = "belongs to one home, whose keys can sign another history under the same genesis hash"
+        remedy = "follow it with `agentworld observe`, or found a world together: `agentworld found`"
+        raise InvalidField(says, field="world", value=genesis.world_id, remedy=remedy)
+    check_shares(genesis.directory)
+
+
+def check_shared(genesis: Genesis, *, world_id: str, pinned: str) -> None:
+    """Raises a typed error unless this is the genesis that a party was given, valid, and of a shared world."""
+    if genesis_hash(genesis) != pinned:
+        says = f"the genesis that is there is another one, {genesis_hash(genesis)}"
+        raise HashMismatch(says, field="spec.join.genesisHash", value=pinned, remedy="ask for the invitation again")
+    if genesis.world_id != world_id:
+        says = "is not the world of spec.join.genesisHash"
+        raise WrongWorld(says, field="spec.worldId", value=world_id, remedy=f"use {genesis.world_id}")
+    check_genesis(genesis)
+    check_founded_together(genesis)
 
 
 def member_of(node: NodePlan, peer_id: str, keys: tuple[KeyEntry, ...]) -> Member:

@@ -2,6 +2,8 @@
 
 Joins the plans of members (``changes``) and of keys (``rotation``) for a whole world, level-based: it is given what is
 wished for and what is seen, and never counts on having run before.
+
+A home plans only for validators that it runs. All other members stay as the directory has them.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
 
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import StateMismatch
+from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.manifests.member_specs import MembershipKeySpec, RevokedSpec
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import (
@@ -19,10 +21,19 @@ from agentworld_core.membership.directory import (
     directory_hash,
     find_member,
     is_quorum,
+    is_shared,
     next_directory,
     quorum_weight,
     total_weight,
     trusted_key_ids,
+)
+from agentworld_core.membership.parties import (
+    address_of,
+    check_shares,
+    governance_keys,
+    labelled,
+    party_named,
+    party_of,
 )
 from agentworld_core.membership.revocation import check_governance_remains
 from agentworld_core.membership.rotation import (
@@ -69,6 +80,8 @@ class MembershipInputs:
     replace_first: Sequence[str] = ()
     lost: Collection[str] = ()
     """The MembershipKeys of which nodes trust keys alone that the home does not have."""
+    elsewhere: Collection[str] = ()
+    """The members that others run; ``reports`` has those of them that nodes here see in step."""
     now_ms: int
 
 
@@ -94,17 +107,13 @@ def plan_membership(facts: MembershipInputs) -> UpkeepPlan:
     lost = {*facts.replace_first, *(entry.key_id for entry in facts.revoked)}
     urgent = [name for name in rotations if facts.rings[name].active_key_id in lost]
     # First what replaces a revoked key, then who belongs to the world, then ordinary rotations.
-    ordered: list[Step] = [rotations[name].step for name in urgent]
-    ordered.append(members)
-    ordered += [rotation.step for name, rotation in rotations.items() if name not in urgent]
-    publish = next((step for step in ordered if isinstance(step, DirectoryChanges)), None)
-    stalled, unknown = _stalled_model(facts), _unknown_rules(facts)
-    if publish is not None:
-        keys, threshold = _governance(facts, publish.governance)
-        publish = dataclasses.replace(publish, governance=keys, governance_threshold=threshold)
-    elif facts.pending is None:
-        publish = _rules(facts, stalled=stalled is not None, unknown=unknown is not None)
-        publish = publish or _unlisted_revocations(facts)
+    first = [rotations[name].step for name in urgent]
+    later = [rotation.step for name, rotation in rotations.items() if name not in urgent]
+    if is_shared(facts.current):
+        # Members wait for the people of other parties, perhaps for days, and hold up no rotation.
+        publish, members = _as_party(facts, _first_change([*first, *later]), members)
+    else:
+        publish, members = _as_owner(facts, _first_change([*first, members, *later]), members)
     steps = [(name, rotation.step) for name, rotation in rotations.items()]
     return UpkeepPlan(
         make=tuple((name, step.generation) for name, step in steps if isinstance(step, MakeKey)),
@@ -112,8 +121,72 @@ def plan_membership(facts: MembershipInputs) -> UpkeepPlan:
         ended=tuple((name, key_id) for name, rotation in rotations.items() for key_id in _ended(facts, name, rotation)),
         publish=publish,
         rotations=rotations,
-        members=(stalled or unknown or members) if isinstance(members, Done) else members,
+        members=members,
     )
+
+
+def _first_change(steps: Iterable[Step]) -> DirectoryChanges | None:
+    return next((step for step in steps if isinstance(step, DirectoryChanges)), None)
+
+
+def _as_owner(
+    facts: MembershipInputs, publish: DirectoryChanges | None, members: Step
+) -> tuple[DirectoryChanges | None, Step]:
+    """Returns the epoch to publish and where the members are, for a home whose manifests say who governs, and how."""
+    stalled, unknown = _stalled_model(facts), _unknown_rules(facts)
+    if publish is not None:
+        keys, threshold = _governance(facts, publish.governance)
+        publish = dataclasses.replace(publish, governance=keys, governance_threshold=threshold)
+    elif facts.pending is None:
+        publish = _rules(facts, stalled=stalled is not None, unknown=unknown is not None)
+        publish = publish or _unlisted_revocations(facts)
+    return publish, (stalled or unknown or members) if isinstance(members, Done) else members
+
+
+def _as_party(
+    facts: MembershipInputs, rotation: DirectoryChanges | None, members: Step
+) -> tuple[DirectoryChanges | None, Step]:
+    """Returns the same for one party of a shared world, which proposes nothing but what concerns itself."""
+    current, party = facts.current, facts.topology.party
+    if not _is_admitted(facts):
+        return None, Wait("NotAdmitted", (party,))
+    if isinstance(members, DirectoryChanges):
+        try:
+            check_shares(build_next(current, members, now_ms=facts.now_ms))
+        except InvalidField as error:
+            members = RefusedChange("OneParty", error.message, (party,), "may not have these validators")
+    if rotation is not None and rotation.governance is not None:
+        # The members of a party name its governance key.
+        new = next(key.key_id for key in rotation.governance if key not in current.governance)
+        renamed = [
+            labelled(item, governance=new, address=address_of(item)) if party_of(item) == party else item
+            for item in current.members
+        ]
+        rotation = dataclasses.replace(rotation, members=renamed)
+    listing = _unlisted_revocations(facts) if facts.pending is None else None
+    return rotation or listing or _first_change([members]), members
+
+
+def _is_admitted(facts: MembershipInputs) -> bool:
+    """True when the directory in force has this party with a governance key of this home."""
+    key_id = governance_keys(facts.current).get(facts.topology.party, "")
+    return any(facts.rings[name].by_id(key_id) for name in facts.topology.governance_keys if name in facts.rings)
+
+
+def members_elsewhere(topology: Topology, first: Directory, current: Directory, held: Collection[str]) -> list[str]:
+    """Returns the ids of the members that this home does not run; it has ``held`` these key ids and peer ids.
+
+    A home runs the members of its party. In a world that is not shared these are those of the first directory, those
+    that are named after the World, and those of which it has had a key or the identity.
+    """
+
+    def is_own(member: Member) -> bool:
+        if topology.party or party_of(member):
+            return party_of(member) == topology.party
+        is_named = party_named(member.member_id) == topology.world.name or find_member(first, member.member_id)
+        return bool(is_named) or any(name in held for name in (member.peer_id, *(key.key_id for key in member.keys)))
+
+    return [member.member_id for member in current.members if not is_own(member)]
 
 
 def keys_in_use(topology: Topology) -> list[MembershipKey]:
@@ -162,13 +235,19 @@ def may_follow(current: Directory, candidate: Directory, revoked: Collection[str
 
 
 def _members(facts: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step:
-    wanted = []
-    for node in facts.topology.members:
+    wanted = [
+        WantedMember(member=member, synced=member.member_id in facts.reports)
+        for member in facts.current.members
+        if member.member_id in facts.elsewhere
+    ]
+    governance = governance_keys(facts.current).get(facts.topology.party)
+    for node in [node for node in facts.topology.members if node.node_id not in facts.elsewhere]:
         known = find_member(facts.current, node.node_id)
         ring, peer_id = facts.rings.get(node.key), facts.peer_ids.get(node.node_id)
         signing = None if ring is None else ring.active or ring.newest
         if signing is not None and peer_id is not None:
             member = member_of(node, peer_id, known.keys if known else (signing,))
+            member = labelled(member, governance=governance, address=node.address) if governance else member
             report = facts.reports.get(node.node_id)
             # A node joins with the key that it goes on signing with.
             ready = known is not None or not isinstance(rotations[node.key].step, MakeKey | SwitchSigning)
@@ -196,9 +275,12 @@ def is_forced(topology: Topology) -> bool:
 def _rotation(facts: MembershipInputs, key: MembershipKey) -> Rotation:
     ring = facts.rings[key.name]
     node = node_of_key(facts.topology, key.name)
+    member_id = None if key.spec.purpose == "Governance" else node.node_id if node is not None else ""
+    if member_id is None and is_shared(facts.current) and not _is_admitted(facts):
+        member_id = f"party {facts.topology.party}"  # its key waits like that of a validator that has yet to join
     given = RotationInputs(
         ring=ring,
-        member_id=None if key.spec.purpose == "Governance" else node.node_id if node is not None else "",
+        member_id=member_id,
         generation=wanted_generation(key.spec, ring, now_ms=facts.now_ms, replace_first=facts.replace_first),
         overlap_ms=key.spec.rotation.overlap_ms,
         current=facts.current,
@@ -401,11 +483,14 @@ def plan_revocations(
         key_id = request.entry.key_id
         if key_id in revoked or key_id not in ours:
             continue
-        problem = "" if request.forced or key_id not in governing else _takes_governance(directory, key_id, revoked)
+        is_spare = request.forced or key_id not in governing or is_shared(directory)
+        problem = "" if is_spare else _takes_governance(directory, key_id, revoked)
         if len(sign) >= room:
             refused[key_id] = f"{MAX_REVOKED} keys are revoked, and no directory holds more; {_REPLACE_IT}"
         elif problem:
             refused[key_id] = problem
+        elif key_id in governing and key_id in made and is_shared(directory):
+            replace_first.append(key_id)  # a party names its next key with this one
         elif not request.forced and key_id in trusted and _breaks_quorum(directory, revoked, key_id, present):
             replace_first.append(key_id)
         else:

@@ -5,10 +5,13 @@ One at a time, so that a change that no node bears costs one validator and never
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import UpdateStrategySpec
+from agentworld_core.membership.directory import is_quorum
+from agentworld_core.membership.parties import parties, party_named
+from agentworld_core.messages import Directory
 
 RESTARTED_AT = "agentworld.dev/restarted-at"
 """The annotation by which a person asks that all nodes start again; any other value asks once more."""
@@ -18,6 +21,11 @@ TURNS = 3
 
 _TURN_MS = 600_000
 """After this time without a word a turn is over: the World is gone, or somebody else looks after it."""
+
+PARTY_TURN_MS = 120_000
+_TO_BEGIN_MS = 30_000
+"""Each party of a shared world has a turn by the clock, and begins only early in it. Clocks differ by 60 s at most, so
+the next party has 30 s to see that a validator is away."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -97,6 +105,26 @@ def next_step(
             return RollStep(waits=f"{node.name} {node.lacks}")
     waits = "" if first.lacks else followers or _who_has_not_met(nodes, first)
     return RollStep(waits=waits) if waits else RollStep(replace=first.name)
+
+
+def wait_for_others(directory: Directory, member_id: str, *, present: Collection[str], now_ms: int) -> RollStep | None:
+    """Returns what a validator of a shared world waits for before it is replaced, None when it may go now.
+
+    ``present`` are the members that can vote. One that cannot has nothing to lose.
+    """
+    order, members = list(parties(directory)), [member.member_id for member in directory.members]
+    if not order or member_id not in present or member_id not in members:
+        return None
+    away = [name for name in members if name not in present]
+    # Where all are needed, as among three parties, the world pauses for each; then at least not for long.
+    if away and not is_quorum(directory, [name for name in present if name != member_id]):
+        return RollStep(waits=f"the quorum needs {member_id} while others are away: {', '.join(away)}")
+    round_ms = PARTY_TURN_MS * len(order)
+    since_ms = (now_ms - PARTY_TURN_MS * order.index(party_named(member_id))) % round_ms
+    if since_ms < _TO_BEGIN_MS:
+        return None
+    says = f"parties take turns, and that of {party_named(member_id)} comes every {round_ms // 60_000} minutes"
+    return RollStep(waits=says, until_ms=now_ms - since_ms + round_ms)
 
 
 def _who_has_not_met(nodes: Sequence[RollNode], first: RollNode) -> str:

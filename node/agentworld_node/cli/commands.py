@@ -23,6 +23,12 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "fork": ("forking", "Begin another future: a world of your own, from any height of any world"),
         "reset": ("worlds", "Start a world over: delete its past and its keys"),
     },
+    "Run a world with others": {
+        "card": ("parties", "Make the keys of your party, and a card that says who you are"),
+        "found": ("parties", "Found a world with the parties of some cards"),
+        "invite": ("parties", "Print the invitation to a shared world"),
+        "join": ("parties", "Run your part of a shared world, by its invitation"),
+    },
     "Act in a world": {
         "keys": ("keys", "Make and look at keys"),
         "submit": ("agents", "Sign and submit actions"),

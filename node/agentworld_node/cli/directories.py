@@ -16,7 +16,8 @@ from agentworld_client.verifier import VerificationReport, Verifier
 from agentworld_core.codec import decode, schema_number
 from agentworld_core.errors import NotFound, TimedOut
 from agentworld_core.ledger.chain import ChainLinks, ScheduledDirectory
-from agentworld_core.membership.directory import directory_hash, quorum_weight, total_weight
+from agentworld_core.membership.directory import directory_hash, governance_of, quorum_weight, total_weight
+from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.messages import Directory
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, command, command_group
 from agentworld_node.cli.auditing import GenesisHash, SourceOption, open_source, progress_bar
@@ -246,6 +247,9 @@ def _contents(directory: Directory) -> dict[str, str]:
     }
     for member in directory.members:
         found[f"member {member.member_id}"] = f"weight {member.weight}, peer {member.peer_id or 'unknown'}"
+        if party_of(member):
+            found[f"member {member.member_id}, governance key"] = governance_of(member)
+            found[f"member {member.member_id}, address"] = address_of(member) or "none"
         found |= {f"member {member.member_id}, key {key.key_id}": f"generation {key.generation}" for key in member.keys}
     found |= {f"governance key {key.key_id}": f"generation {key.generation}" for key in directory.governance}
     return found | {f"revoked key {item.key_id}": f"by statement {item.statement}" for item in directory.revoked}

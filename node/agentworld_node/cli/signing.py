@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+import functools
 import re
 import shlex
 import sys
@@ -18,21 +20,26 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.first_state import first_state
+from agentworld_core.membership.cards import CARD, Card, read_card
 from agentworld_core.membership.directory import (
     DirectoryChanges,
     check_proposal,
+    is_shared,
     key_entry,
     next_directory,
     trusted_key_ids,
 )
-from agentworld_core.membership.drafts import Draft, read_draft, same_document
+from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
+from agentworld_core.membership.parties import check_shares, governance_keys, majority, parties, risks, without
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
+from agentworld_core.signing import Ed25519Signer
+from agentworld_core.text import decode_text
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, command, command_group
 from agentworld_node.cli.directories import differences
 from agentworld_node.cli.local import folder_behind, local_worlds
 from agentworld_node.cli.output import Output, console, print_pairs, print_rows, value_text
 from agentworld_node.input_files import read_file, typed_text
-from agentworld_node.local.home import UNSIGNED
+from agentworld_node.local.home import UNSIGNED, WorldFolder
 
 governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
 prepare_app = command_group("prepare", "Write a document that governance is to sign.", within=governance_app)
@@ -40,6 +47,11 @@ prepare_app = command_group("prepare", "Write a document that governance is to s
 Files = Annotated[list[Path], typer.Argument(metavar="FILE…", help="A document to sign, or several copies of one.")]
 Out = Annotated[Path | None, typer.Option("--out", help="The file to write; default: named after the document.")]
 Reason = Annotated[str, typer.Option("--reason", "-r", help="Why, for people and for the record.")]
+Threshold = Annotated[
+    int | None, typer.Option("--threshold", min=1, help="How many parties must sign; default: more than half.")
+]
+CardArgument = typer.Argument(metavar="CARD", help="The file of a card, or its text.")
+MAX_CARD_BYTES = 1024 * 1024
 
 
 @command(prepare_app)
@@ -60,7 +72,7 @@ async def revoke(
         requester_id="governance",
         signatures=(),
     )
-    return _prepared(Draft(document=statement, current=latest), out)
+    return prepared(Draft(document=statement, current=latest, names=_names(latest)), out)
 
 
 @command(prepare_app)
@@ -91,37 +103,130 @@ async def directory(
         governance_threshold=threshold,
         reason=typed_text(reason, field="--reason"),
     )
+    return _proposed(latest, changes, out)
+
+
+@command(prepare_app)
+async def admit(
+    card: Annotated[str, CardArgument],
+    *,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Let it take the place of the party of this name, whose keys are lost.")
+    ] = False,
+    threshold: Threshold = None,
+    out: Out = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write the next epoch of a shared world, with one more party.
+
+    It counts when enough parties have signed it, and the newcomer has joined and caught up.
+    """
+    new, latest = given_card(card), await _latest(gateway)
+    if not is_shared(latest):
+        remedy = "found one with others: `agentworld found`"
+        raise InvalidField(
+            "belongs to one home, and admits no party", field="world", value=latest.world_id, remedy=remedy
+        )
+    if (new.party in parties(latest)) != replace:
+        says = "is no party yet" if replace else "is a party already"
+        remedy = "leave --replace out" if replace else "ask for a card with another name; for new keys give --replace"
+        raise InvalidField(says, field="CARD", value=new.party, remedy=remedy)
+    rest = without(latest, [new.party] if replace else [])
+    changes = DirectoryChanges(
+        members=[*(rest.members or ()), *new.members],
+        governance=[*(rest.governance or ()), new.governance],
+        reason=f"{'replace' if replace else 'admit'} {new.party}",
+    )
+    return _proposed(latest, _with_threshold(latest, changes, threshold), out)
+
+
+@command(prepare_app)
+async def remove(
+    name: Annotated[list[str], typer.Argument(metavar="NAME…", help="A party, or a single validator.")],
+    *,
+    threshold: Threshold = None,
+    out: Out = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write the next epoch without a party or a validator. Those that your own manifests name leave by these."""
+    latest = await _latest(gateway)
+    changes = dataclasses.replace(without(latest, name), reason=f"remove {', '.join(name)}"[:256])
+    return _proposed(latest, _with_threshold(latest, changes, threshold), out)
+
+
+def given_card(given: str) -> Card:
+    """Returns the card in a file, or the one that was pasted."""
+    if given.lstrip().startswith(CARD) and len(given) > 255:
+        return read_card(given, field="CARD")
+    return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
+
+
+def _with_threshold(latest: Directory, changes: DirectoryChanges, given: int | None) -> DirectoryChanges:
+    """Returns a change of parties with a threshold: a majority stays one, and any other number stays while it can."""
+    count, before = len(list(changes.governance or ())), latest.governance_threshold
+    is_majority = is_shared(latest) and before == majority(len(latest.governance))
+    usual = majority(count) if is_majority else min(before, count)
+    return dataclasses.replace(changes, governance_threshold=given or usual)
+
+
+def _proposed(latest: Directory, changes: DirectoryChanges, out: Path | None) -> Answer:
     proposed = next_directory(latest, changes, now_ms=unix_ms())
+    if is_shared(latest):
+        proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + WAITS_MS)
+        check_shares(proposed)
     check_proposal(latest, proposed)
-    return _prepared(Draft(document=proposed, current=latest), out)
+    return prepared(Draft(document=proposed, current=latest, names=_names(proposed) | _names(latest)), out)
+
+
+def _names(directory: Directory) -> dict[str, str]:
+    return {key_id: party for party, key_id in governance_keys(directory).items()}
 
 
 @command(governance_app)
 def sign(
     file: Files,
     *,
-    key: Annotated[Path, typer.Option("--key", "-k", help="Your governance key: its private key file.")],
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            "--key", "-k", help="Your governance key: its private key file. A party on this machine needs none."
+        ),
+    ] = None,
     output: OutputOption = Output.table,
 ) -> Answer:
     """Show what a document says, and add your signature to it. It needs no network.
 
     Of several copies, the first gets the signatures of all.
     """
-    signer, draft = key_files.load(key), _read(file)
+    draft = _read(file)
+    signers = [key_files.load(key)] if key else _keys_here(draft, file[0])
     if output is not Output.json:
         _explain(draft)
         if sys.stdin.isatty() and not typer.confirm("Sign it?"):
             raise typer.Exit(FAILED)
-    draft = draft.signed(signer)
+    draft = functools.reduce(Draft.signed, signers, draft)
     _write(file[0], draft)
     return _answer(draft, file[0], "signed")
+
+
+def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
+    """Returns the keys for a document of the party in whose folder it lies, else of the one party of this machine."""
+    folders = [world.folder for world in local_worlds()] if draft.is_shared else []
+    folders = [folder for folder in folders if _unsigned(folder) == file.absolute().parent] or folders
+    held = [[one for one in WorldFolder(folder).all_signers() if draft.may_sign(one.key_id)] for folder in folders]
+    found = [signers for signers in held if signers]
+    if len(found) != 1:
+        says = "several parties of this machine may sign it" if found else "no party of this machine may sign it"
+        raise InvalidField(f"is required: {says}", field="--key", remedy="give the file of your governance key")
+    return found[0]
 
 
 @command(governance_app)
 async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Hand a document in: to a node, or, while it lacks signatures, to where a world of this machine keeps it.
 
-    Exit code 1 when it lacks signatures and its world runs elsewhere.
+    In a shared world the nodes carry it to all parties. In another the exit code is 1 when it lacks signatures and its
+    world runs elsewhere.
     """
     draft = _read(file)
     if not draft.lacks() and not isinstance(draft.document, Genesis):
@@ -131,6 +236,13 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             else:
                 await client.publish_revocation(draft.document)
         return _answer(draft, file[0], "submitted")
+    if draft.is_shared and not isinstance(draft.document, Genesis):
+        if not draft.document.signatures:
+            remedy = f"agentworld governance sign {shlex.quote(str(file[0]))}"
+            raise InvalidField("nobody has signed it yet", field=str(file[0]), remedy=remedy)
+        async with GatewayClient(gateway) as client:
+            await client.offer_draft(draft.document)
+        return _answer(draft, file[0], "offered")
     folder = folder_behind(gateway)
     place = file[0] if folder is None else _unsigned(folder) / draft.file_name
     if place.exists() and place not in file:
@@ -169,7 +281,8 @@ def _write(path: Path, draft: Draft) -> None:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
 
 
-def _prepared(draft: Draft, out: Path | None) -> Answer:
+def prepared(draft: Draft, out: Path | None) -> Answer:
+    """Writes a document that is to be signed, and returns what to do with it."""
     path = out or Path(draft.file_name)
     _write(path, draft)
     return _answer(draft, path, "prepared")
@@ -183,7 +296,7 @@ def _answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
     def for_people() -> None:
         print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])
         if state == "prepared":
-            _warn_of_unknown(draft)
+            _warn(draft)
         console.print(then, markup=False)
 
     return Answer(facts, for_people, exit_code=exit_code)
@@ -192,9 +305,14 @@ def _answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
 def _next(draft: Draft, path: Path, state: str) -> str:
     """Returns what is to be done with a document that has not been submitted, for people."""
     missing, file = draft.missing(), shlex.quote(str(path))
+    is_at_home = path.absolute().parent in [_unsigned(world.folder) for world in local_worlds()]
+    if missing and draft.is_shared and not isinstance(draft.document, Genesis):
+        then = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
+        carried = "the nodes carry it to all parties, whose status says how to sign it"
+        return f"signatures that are missing: {missing}\n{carried if state == 'offered' or is_at_home else then}"
     if missing:
         return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
-    if path.absolute().parent in [_unsigned(world.folder) for world in local_worlds()]:
+    if is_at_home:
         return "enough have signed it: its world takes it from there"
     if state == "merged":  # no node takes a genesis
         return "enough have signed it\nnext: put it back where its world keeps it"
@@ -206,9 +324,11 @@ def _unsigned(folder: Path) -> Path:
     return folder.absolute() / UNSIGNED
 
 
-def _warn_of_unknown(draft: Draft) -> None:
-    """Prints that the world trusts no key which a revocation names: its id may be mistyped."""
+def _warn(draft: Draft) -> None:
+    """Prints the risks of a directory, or that the world trusts no key which a revocation names: it may be mistyped."""
     said, current = draft.document, draft.current
+    for risk in risks(said) if isinstance(said, Directory) else ():
+        console.print(f"warning: then {risk}", markup=False)
     if isinstance(said, Revocation) and current is not None and said.key_id not in trusted_key_ids(current):
         console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")
 
@@ -219,7 +339,7 @@ def _explain(draft: Draft) -> None:
     console.print(f"You are asked to sign {draft.title}.", markup=False)
     if isinstance(said, Revocation):
         console.print("From then on no node takes anything that this key signs. It cannot be undone.")
-        _warn_of_unknown(draft)
+        _warn(draft)
         return
     before = None if isinstance(said, Genesis) else draft.current
     after = said.directory if isinstance(said, Genesis) else said
@@ -230,3 +350,4 @@ def _explain(draft: Draft) -> None:
         manifest = manifest_of(module, "module")
         rows.append([f"module {value_text(manifest['module_id'])}", None, f"version {value_text(manifest['version'])}"])
     print_rows(["What", "Now", "Then"], rows, empty="it changes nothing")
+    _warn(draft)

@@ -22,7 +22,14 @@ from agentworld_node.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
 SHOWN_EVENTS = 6
-_STYLES = {"Voting": "green", "Serving": "green", "Failed": "red", "Lagging": "yellow", "Draining": "yellow"}
+_STYLES = {
+    "Voting": "green",
+    "Serving": "green",
+    "Failed": "red",
+    "Away": "red",
+    "Lagging": "yellow",
+    "Draining": "yellow",
+}
 
 
 class _Folded:
@@ -105,7 +112,7 @@ def headline(state: WorldState) -> str:
     """Returns one line on the world: height, writer, validators, epoch."""
     parts = [
         f"height {state.height}",
-        f"writer {state.writer or '-'} (term {state.term})",
+        f"party of {state.world_id}" if state.party else f"writer {state.writer or '-'} (term {state.term})",
         f"validators {state.voting}/{state.members}",
         f"epoch {state.epoch}" + (f" ({state.pending_epoch} on its way)" if state.pending_epoch else ""),
         f"state root {state.state_root or '-'}",
@@ -124,13 +131,19 @@ def world_table(state: WorldState) -> Group:
             node.height,
             node.lag,
             node.epoch or None,
-            "writer" if node.node_id == state.writer else "",
+            "writer" if node.node_id == state.writer and not state.party else "",
             node.restarts,
             node.message,
         )
         for node in state.nodes
     ]
-    return Group(title, rows_text(["Node", "Kind", "Phase", "Height", "Lag", "Epoch", "", "Restarts", ""], rows))
+    tables = [rows_text(["Node", "Kind", "Phase", "Height", "Lag", "Epoch", "", "Restarts", ""], rows)]
+    others = [
+        (item.node_id, Text(item.phase, style=_STYLES[item.phase]), item.height, item.weight, item.address)
+        for item in state.others
+    ]
+    tables += [rows_text(["Run by others", "Phase", "Height", "Votes", "Address"], others)] if others else []
+    return Group(title, *tables)
 
 
 def print_world(state: WorldState) -> None:

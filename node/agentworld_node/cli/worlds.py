@@ -94,6 +94,14 @@ _FILES = typer.Option(
     metavar="FILE",
     help="A manifest, a folder of them, or - for standard input; may be repeated.",
 )
+Port = Annotated[
+    int | None,
+    typer.Option(
+        "--port", "-p", min=0, max=65535,
+        help="Port of the gateway; 0: any free one. Default: as before; at first the World's service port, 8080.",
+    ),
+]  # fmt: skip
+Detach = Annotated[bool, typer.Option("--detach", help="Run in the background; `agentworld down` ends it.")]
 
 
 @command(app)
@@ -101,18 +109,12 @@ def up(
     world: Annotated[str | None, typer.Argument(help="A World that is here already, by its name.")] = None,
     filename: Annotated[list[Path] | None, _FILES] = None,
     data: Data = None,
-    port: Annotated[
-        int | None,
-        typer.Option(
-            "--port", "-p", min=0, max=65535,
-            help="Port of the gateway; 0: any free one. Default: as before; at first the World's service port, 8080.",
-        ),
-    ] = None,
-    detach: Annotated[bool, typer.Option("--detach", help="Run in the background; `agentworld down` ends it.")] = False,
+    port: Port = None,
+    detach: Detach = False,
     share: Share = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
     output: OutputOption = Output.table,
-) -> Answer | None:  # fmt: skip
+) -> Answer | None:
     """Run a world on this machine: one supervisor, one process for each validator and gateway, on loopback.
 
     Without -f it is the world of world.yaml in this folder, else the one that is here already, else a new small one.

@@ -208,6 +208,8 @@ def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list
 
 def _check_leaving(before: DesiredState | None, after: DesiredState, directory: Directory) -> list[Complaint]:
     """Refuses to let more members go than the quorum can lose, by the rule that the plan of the directory follows."""
+    if after.world.spec.join is not None:
+        return []  # the other parties decide
     members = [member.member_id for member in directory.members]
     topology = after.topology(members)
     leaving = _absent(members, topology)

@@ -38,7 +38,7 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import RotationProgress
 from agentworld_core.messages import Genesis, GenesisModule, KeyEntry
 from agentworld_core.planning.cluster import NodePlan, Topology
-from agentworld_core.planning.membership import keys_in_use
+from agentworld_core.planning.roll import wait_for_others
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.local.desired import DesiredState
 from agentworld_node.local.fleet import Fleet
@@ -62,7 +62,14 @@ class Pass(Situation):
 
     def how_to_sign(self, draft: Draft) -> str:
         file = shlex.quote(str(self.folder / UNSIGNED / draft.file_name))
-        return f"agentworld governance sign {file} --key KEY"
+        return f"agentworld governance sign {file}{'' if draft.is_shared else ' --key KEY'}"
+
+    def roll_waits(self, node: NodePlan) -> str:
+        """Returns what a node waits for before it is started anew: the other parties of a shared world."""
+        if self.directory is None:
+            return ""
+        step = wait_for_others(self.directory, node.node_id, present=self.present, now_ms=self.now_ms)
+        return "" if step is None else step.waits
 
     def how_to_restore(self) -> str:
         data = shlex.quote(str(self.folder))
@@ -92,8 +99,10 @@ class WorldDriver:
         """
         topology = self.declared.topology(self._fleet.validators)
         self._make_material(topology)
-        self._fleet.configure(topology, topology.nodes)
         genesis, home = self._home.genesis(), MachineHome(self._home, self._poller, topology)
+        self._fleet.configure(
+            topology, topology.nodes, self._home.last_directory() or (genesis.directory if genesis else None)
+        )
         if genesis is None:
             genesis = make_genesis(home, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
             if genesis is None:
@@ -169,14 +178,8 @@ class WorldDriver:
         return Pass(**vars(seen), unsigned=(draft,), folder=self._home.folder)
 
     def _make_material(self, topology: Topology) -> None:
-        """Makes identities, and the first keys; once nodes run, what they trust decides which keys are made."""
-        for key in () if self._home.genesis() is not None else keys_in_use(topology):
-            number = key.spec.generation
-            if key.spec.public_key:
-                if not self._home.ring(key.name).generations:
-                    self._home.note_public_key(key.name, number, key.spec.public_key, asked=number)
-            elif not self._home.signers(key.name):
-                self._home.make_key(key.name, number, asked=number)
+        """Makes the first keys, identities and key folders."""
+        self._home.make_first_keys(topology)
         for node in topology.nodes:
             self._home.identity(node.node_id)
             if node.kind == "validator" and not (self._home.node_folder(node.node_id) / "keys" / "active").exists():
@@ -231,12 +234,15 @@ class WorldDriver:
         gone += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
         for node_id in gone:
             await self._fleet.forget(node_id, data=topology.world.spec.deletion_policy == "Delete")
-        self._fleet.configure(topology, staying)
+        self._fleet.configure(topology, staying, seen.membership.in_force)
+        if topology.party and seen.membership.in_force is not None:
+            self._home.save_last_directory(seen.membership.in_force)
         if topology.world.spec.backup.recipients or self._home.sealed_keys().name:
             self._keep_keys(topology)
         wanted = [node for node in staying if not seen.is_suspended(node)]
         in_sync = [report.node_id for report in self._poller.reachable() if report.in_sync]
-        return await self._fleet.run(wanted, may_restart=all(node.node_id in in_sync for node in wanted))
+        needed = [node.node_id for node in wanted if seen.roll_waits(node)]
+        return await self._fleet.run(wanted, may_restart=all(node.node_id in in_sync for node in wanted), needed=needed)
 
 
 def has_left(node: NodePlan, seen: Pass) -> bool:

@@ -5,14 +5,25 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.planning.cluster import NodePlan, Topology, live_settings, node_settings
+from agentworld_core.messages import Directory
+from agentworld_core.planning.cluster import NodePlan, Topology, live_settings, node_settings, peers_elsewhere
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.local.processes import LOOPBACK, NodeProcess, bound_log, end_leftover, free_port, is_free
+from agentworld_node.network.port import split_address
+
+_EVERYWHERE = "0.0.0.0"  # noqa: S104 - for a validator that other parties are to reach
+
+
+def listening_at(address: str) -> tuple[str, int]:
+    """Returns host and port on which a node listens that other parties reach at an address, if at any; 0: any port."""
+    host, port = split_address(address) if address else (LOOPBACK, 0)
+    # The address may be that of a router in front of this machine.
+    return LOOPBACK if host in (LOOPBACK, "localhost") else _EVERYWHERE, port
 
 
 class Fleet:
@@ -29,6 +40,7 @@ class Fleet:
         self._processes: dict[str, NodeProcess] = {}
         self._started_with: dict[str, NodeConfig] = {}
         self._entry = ""
+        self._elsewhere: list[dict[str, object]] = []
 
     @property
     def configs(self) -> tuple[NodeConfig, ...]:
@@ -55,6 +67,10 @@ class Fleet:
         process = self.process(node_id)
         return process is not None and process.is_young and not process.trouble
 
+    def is_outdated(self, node_id: str) -> bool:
+        """True when a node runs with another configuration than it has now."""
+        return node_id in self._processes and self._configs[node_id] != self._started_with[node_id]
+
     def log_file(self, node_id: str) -> Path:
         """Returns where the node's output goes."""
         return self._home.node_folder(node_id) / "log"
@@ -75,8 +91,13 @@ class Fleet:
                 remedy="stop that program, or choose another port; 0 takes any free one",
             )
 
-    def configure(self, topology: Topology, nodes: Iterable[NodePlan]) -> None:
-        """Writes the configurations of these nodes of the plan, what all follow, and where all listen."""
+    def configure(self, topology: Topology, nodes: Iterable[NodePlan], directory: Directory | None = None) -> None:
+        """Writes the configurations of these nodes of the plan, what all follow, and where all listen.
+
+        Where other parties listen says the newest ``directory`` that is known.
+        """
+        if directory is not None:
+            self._elsewhere = peers_elsewhere(topology, directory)
         in_order = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
         has_port = [name for name in in_order if name in self._processes and self._is_at_entry(name)]
         self._entry = (has_port or in_order)[0]
@@ -86,10 +107,10 @@ class Fleet:
         self._home.save_settings(live_settings(topology))
         self._save()
 
-    async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool) -> bool:
+    async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, needed: Collection[str] = ()) -> bool:
         """Starts what is wanted and stops everything else; a changed node is restarted, one a call, if allowed.
 
-        Returns True while there was something to do.
+        Those that are ``needed`` run on for now. Returns True while there was something to do.
         """
         names = {node.node_id for node in wanted}
         surplus = [node_id for node_id in self._processes if node_id not in names]
@@ -97,9 +118,10 @@ class Fleet:
         await self._stop(surplus)
         for node_id in missing:
             self._start(node_id)
-        stale = [node_id for node_id in sorted(names) if self._configs[node_id] != self._started_with[node_id]]
+        stale = [node_id for node_id in sorted(names) if self.is_outdated(node_id)]
         if self._entry in names and not self._is_at_entry(self._entry) and is_free(self._entry_port):
             stale.append(self._entry)  # who had the port of the clients has left
+        stale = [node_id for node_id in stale if node_id not in needed]
         if stale and may_restart:
             await self._stop(stale[:1])
             self._start(stale[0])
@@ -125,6 +147,8 @@ class Fleet:
         folder = self._home.node_folder(node.node_id)
         settings = node_settings(topology, node)
         known = self._configs.get(node.node_id)
+        host, port = listening_at(node.address)
+        lease = dataclasses.replace(settings.lease, kind="file", path=str(self._home.lease_file))
         return dataclasses.replace(
             settings,
             data_folder=str(folder / "data"),
@@ -132,11 +156,12 @@ class Fleet:
             identity_file=str(folder / "identity.pem"),
             genesis_file=str(self._home.genesis_file),
             peers_file=str(self._home.peers_file),
-            p2p_host=LOOPBACK,
+            p2p_host=host,
+            announce=(node.address,) if node.address else (),
             http_host=LOOPBACK,
-            p2p_port=known.p2p_port if known else 0,
+            p2p_port=port or (known.p2p_port if known else 0),
             http_port=known.http_port if known else 0,
-            lease=dataclasses.replace(settings.lease, kind="file", path=str(self._home.lease_file)),
+            lease=settings.lease if topology.party else lease,
         )
 
     def _is_at_entry(self, node_id: str) -> bool:
@@ -155,7 +180,9 @@ class Fleet:
             return port if port not in taken and is_free(port) else free_port()
 
         http = self._entry_port if config.node_id == self._entry else settled(config.http_port)
-        return dataclasses.replace(config, http_port=http, p2p_port=settled(config.p2p_port))
+        return dataclasses.replace(
+            config, http_port=http, p2p_port=config.p2p_port if config.announce else settled(config.p2p_port)
+        )
 
     def _prepare(self, node_id: str) -> None:
         """Runs before each start of a node: a port that was taken since is exchanged for a free one."""
@@ -183,4 +210,4 @@ class Fleet:
             del self._processes[node_id]
 
     def _save(self) -> None:
-        self._home.save_node_configs(self.configs)
+        self._home.save_node_configs(self.configs, self._elsewhere)

@@ -3,8 +3,8 @@
 ::
 
     world.json                    the manifests as last applied
-    world.yaml, origin/           of a world that goes on from another one: its manifests, for a person to edit, and the
-                                  state and the modules from which the genesis is made
+    world.yaml, origin/           of a world that goes on from another one, or is shared: its manifests, for a person
+                                  to edit, and the state and the modules from which the genesis is made
     genesis.cbor                  made once, never changed
     lease.json.<version>          the writer lease, and the last versions before
     reconcile.json.<version>      the lease of the node that compares the revocations of all
@@ -18,6 +18,7 @@
     keys/identities/              a copy of each network identity
     revocations/<key id>.cbor     signed statements
     next-directory.cbor           the epoch that waits for a block or for signatures, if one does
+    directory.cbor                of a party: the epoch that was in force last, for the addresses of the others
     renewal.cbor                  that with which a restored world gets new validators, while it lacks signatures
     unsigned/                     documents that wait for signatures, where all signers find them
     nodes/<node>/config.json      what the node starts from
@@ -58,6 +59,7 @@ from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import GENESIS_LIMIT, Directory, Genesis, Revocation
 from agentworld_core.planning.cluster import Topology
+from agentworld_core.planning.membership import keys_in_use
 from agentworld_core.planning.node_config import (
     PEERS_FILE,
     SETTINGS_FILE,
@@ -201,6 +203,14 @@ class WorldFolder:
         else:
             self._write(path, encode(signed.directory))
 
+    def last_directory(self) -> Directory | None:
+        """Returns the directory that a party saw in force last, for the addresses in it."""
+        return self._read(self.folder / "directory.cbor", lambda data: decode(Directory, data))
+
+    def save_last_directory(self, directory: Directory) -> None:
+        """Notes where the other parties are: by the next start the founders may all have moved."""
+        self._write(self.folder / "directory.cbor", encode(directory))
+
     def renewal(self) -> Draft | None:
         """Returns the directory of new validators that this world cannot start without, until it is complete."""
         path = self.folder / "renewal.cbor"
@@ -267,6 +277,16 @@ class WorldFolder:
             os.stat(self.folder)  # raises where it was deleted, so that no piece of it is made again
             key_files.save(key_files.generate(), path)
         return key_files.load(path)
+
+    def make_first_keys(self, topology: Topology) -> None:
+        """Makes the keys that a world or a party begins with; later on, what nodes trust decides which are made."""
+        for key in () if self.genesis() is not None else keys_in_use(topology):
+            number = key.spec.generation
+            if key.spec.public_key:
+                if not self.ring(key.name).generations:
+                    self.note_public_key(key.name, number, key.spec.public_key, asked=number)
+            elif not self.signers(key.name):
+                self.make_key(key.name, number, asked=number)
 
     def note_public_key(self, key: str, generation: int, public_key: str, *, asked: int) -> None:
         """Notes a generation whose private half is kept elsewhere; InvalidField for the key of another generation."""
@@ -373,8 +393,8 @@ class WorldFolder:
 
         return self._read(self.node_folder(node_id) / "config.json", read)
 
-    def save_node_configs(self, configs: Iterable[NodeConfig]) -> None:
-        """Writes the configurations of all nodes, and where each of them listens."""
+    def save_node_configs(self, configs: Iterable[NodeConfig], elsewhere: Iterable[Mapping[str, Any]] = ()) -> None:
+        """Writes the configurations of all nodes, and where each of them listens, and those of other parties."""
         peers = []
         for config in configs:
             self._write_json(self.node_folder(config.node_id) / "config.json", config.to_dict())
@@ -382,7 +402,7 @@ class WorldFolder:
             addresses = [f"127.0.0.1:{config.p2p_port}"]
             row = {"node_id": config.node_id, "peer_id": peer_id, "addresses": addresses, "roles": list(config.roles)}
             peers.append(row)
-        self._write_json(self.peers_file, peers)
+        self._write_json(self.peers_file, [*peers, *elsewhere])
 
     def save_entry_port(self, port: int) -> None:
         """Notes the port at which clients reach the world; ``last_port`` returns it."""
@@ -527,7 +547,8 @@ class WorldFolder:
 _DELETED = ".deleted"
 _MADE_HERE = re.compile(
     r"keys|nodes|revocations|secrets|unsigned|\.(world\.json|links)\..+|\.?share\.(json|pem)(\.[0-9a-f]+)?"
-    r"|\.?(genesis\.cbor|next-directory\.cbor|renewal\.cbor|(lease|reconcile|peers|settings|gateway|time)\.json|supervisor\.(json|log|out))"
+    r"|\.?(genesis\.cbor|(next-)?directory\.cbor|renewal\.cbor|supervisor\.(json|log|out)"
+    r"|(lease|reconcile|peers|settings|gateway|time)\.json)"
     r"(\.(unusable|[0-9a-f]+))?"
 )
 """What a supervisor makes in the folder; a copy beside it, such as ``keys-old``, is a person's."""

@@ -318,6 +318,19 @@ def _decoded(value: str, field: str) -> bytes:
         raise InvalidField("is not base64", field=field, value=value[:64]) from error
 
 
+def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
+    """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
+    genesis = world.resource.spec.genesis if isinstance(world.resource, World) else GenesisSpec()
+    if not (genesis.modules or genesis.state):
+        return ()
+    from agentworld_sandbox import WasmSandbox  # the engine is loaded only where there is code to check
+
+    modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
+    if problems:
+        raise RefusedManifests([Complaint(world.source, str(world), problem) for problem in problems])
+    return modules
+
+
 def find_modules(
     genesis: GenesisSpec, config_maps: Iterable[ConfigMap], folder: Path, *, sandbox: Sandbox
 ) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:

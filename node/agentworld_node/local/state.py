@@ -35,6 +35,18 @@ class NodeState:
 
 
 @dataclass(frozen=True, kw_only=True)
+class MemberState:
+    """A member that somebody else runs, as the nodes here see it: ``Voting``, ``Lagging`` or ``Away``."""
+
+    node_id: str
+    party: str
+    weight: int
+    address: str
+    phase: str
+    height: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class MembershipKeyState:
     """One MembershipKey: its generations as (key id, generation, state), and what its rotation waits for."""
 
@@ -90,10 +102,17 @@ class WorldState:
     progress: str = ""
     storage: StorageSummary = dataclasses.field(default_factory=StorageSummary)
     shared: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    party: str = ""
+    others: tuple[MemberState, ...] = ()
 
     @property
     def runs(self) -> bool:
-        """True when the world decides and clients are served, or when it rests because a person wants it to."""
+        """True when the world decides and clients are served, or when it rests because a person wants it to.
+
+        A party runs when its nodes do: the others come when they come.
+        """
+        if self.party and self.nodes and not any(node.phase in ("Starting", "Failed") for node in self.nodes):
+            return True
         serving = all(node.phase == "Serving" for node in self.nodes if node.kind == "gateway")
         return self.phase == "Hibernated" or (self.phase not in ("Starting", UNSIGNED_PHASE, "NoQuorum") and serving)
 
@@ -115,7 +134,8 @@ class WorldState:
     def from_dict(data: Mapping[str, Any]) -> WorldState:
         """Returns the state of a JSON form; that of another version may have more fields, or fewer."""
         fields = known_fields(WorldState, data)
-        for name, cls in (("nodes", NodeState), ("keys", MembershipKeyState), ("revocations", RevocationState)):
+        kinds = {"nodes": NodeState, "keys": MembershipKeyState, "revocations": RevocationState, "others": MemberState}
+        for name, cls in kinds.items():
             fields[name] = tuple(cls(**known_fields(cls, item)) for item in data.get(name, ()))
         fields["storage"] = StorageSummary(**known_fields(StorageSummary, data.get("storage", {})))
         return WorldState(**fields)
@@ -139,7 +159,12 @@ def differences(before: WorldState, after: WorldState) -> list[str]:
             lines.append(f"{node.kind} {node.node_id} was started again{_because(node.message)}")
     gone = [node_id for node_id in old_nodes if node_id not in [node.node_id for node in after.nodes]]
     lines += [f"{old_nodes[node_id].kind} {node_id} has left" for node_id in gone]
-    if after.writer and (after.writer, after.term) != (before.writer, before.term):
+    old_others = {member.node_id: member.phase for member in before.others}
+    lines += [
+        f"{item.node_id}: {item.phase.lower()}" for item in after.others if old_others.get(item.node_id) != item.phase
+    ]
+    # Where members propose in turn, another one writes each block.
+    if after.writer and not after.party and (after.writer, after.term) != (before.writer, before.term):
         lines.append(f"{after.writer} writes, term {after.term}")
     if after.epoch > before.epoch > 0:
         lines.append(f"directory epoch {after.epoch} is in force")

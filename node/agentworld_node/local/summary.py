@@ -10,13 +10,14 @@ from agentworld_client.clock import moment_text
 from agentworld_client.conditions import TRUE, dated, true
 from agentworld_client.judge import judge, one_of_each
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
+from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_at_rest
 from agentworld_core.planning.cluster import NodePlan
 from agentworld_node.local.driver import Pass, has_left
 from agentworld_node.local.fleet import Fleet
 from agentworld_node.local.processes import LOOPBACK
 from agentworld_node.local.reports import StatusPoller
-from agentworld_node.local.state import MembershipKeyState, NodeState, RevocationState, WorldState
+from agentworld_node.local.state import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 
 _AT_REST = ("Voting", "Serving", "Suspended", "Stopped")
 _ELSEWHERE = (reasons.AS_EXPECTED, reasons.STARTING, reasons.NODES_UNREACHABLE, reasons.NODES_PENDING, reasons.ROTATION)
@@ -32,6 +33,8 @@ def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldStat
     newest = max(seen.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
     revocations = tuple(_revocations(seen))
     storage = seen.storage
+    outdated = [(node.name, seen.roll_waits(node)) for node in seen.topology.nodes if fleet.is_outdated(node.node_id)]
+    rolls = [f"{reasons.ROLLOUT_PENDING}: {name} starts anew later: {why}" for name, why in outdated if why]
     plan, progress = seen.membership.plan, None if spec.hibernated else progress_of(seen.statuses.values(), directory)
     has_quorum = any(row["type"] == reasons.QUORUM_AVAILABLE and row["status"] == TRUE for row in state.conditions)
     phase = "Starting" if directory is None else "Running" if has_quorum else "NoQuorum"
@@ -48,14 +51,16 @@ def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldStat
         term=newest.writer_term,
         epoch=0 if directory is None else directory.epoch,
         pending_epoch=0 if pending is None else pending.epoch,
-        voting=len([node for node in seen.validators if seen.can_vote(node)]),
+        voting=len(seen.present),
         members=0 if directory is None else len(directory.members),
-        tolerates=seen.topology.tolerates,
+        tolerates=seen.tolerates,
+        party=seen.topology.party,
+        others=tuple(_others(seen)),
         nodes=nodes,
         keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else (),
         revocations=revocations,
-        notes=(*state.notes, *_waits(seen), *_not_backed_up(storage)),
-        settled=_is_settled(seen, nodes, revocations) and not state.problems,
+        notes=(*state.notes, *_waits(seen), *rolls, *_not_backed_up(storage)),
+        settled=_is_settled(seen, nodes, revocations) and not state.problems and not rolls,
         stalled=progress is not None and progress.stalled,
         progress="" if progress is None else progress.message,
         storage=storage,
@@ -100,6 +105,22 @@ def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> Nod
     )
 
 
+def _others(seen: Pass) -> Iterator[MemberState]:
+    present = seen.present
+    for member in seen.directory.members if seen.directory else ():
+        views = [one for status in seen.statuses.values() for one in status.members if one.node_id == member.member_id]
+        absent = "Lagging" if any(view.connected for view in views) else "Away"
+        if member.member_id in seen.membership.elsewhere:
+            yield MemberState(
+                node_id=member.member_id,
+                party=party_of(member),
+                weight=member.weight,
+                address=address_of(member),
+                phase="Voting" if member.member_id in present else absent,
+                height=max((view.height for view in views), default=0),
+            )
+
+
 def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, answered: bool) -> tuple[str, str]:
     process = fleet.process(node.node_id)
     if seen.is_suspended(node):
@@ -118,7 +139,7 @@ def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, answ
 
 def _validator_phase(node: NodePlan, seen: Pass, report: NodeStatus) -> tuple[str, str]:
     if not seen.is_member(node):
-        return "Syncing", "joins when it has caught up"
+        return "Syncing", "votes when it is admitted" if seen.topology.party else "joins when it has caught up"
     if report.voting and report.in_sync:
         return "Voting", ""
     if report.sync_state == SYNCING:

@@ -27,19 +27,22 @@ from agentworld_client.system_errors import SystemRefused, explained
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
+from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, manifest_of, split_modules
 from agentworld_core.planning.cluster import Topology
+from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.membership import plan_revocations
 from agentworld_node.api.limits import server_log
 from agentworld_node.api.requests import Handler, errors_as_json, json_of
 from agentworld_node.local.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
 from agentworld_node.local.driver import WorldDriver
 from agentworld_node.local.fleet import Fleet
+from agentworld_node.local.founding import pinned_genesis
 from agentworld_node.local.holding import TimeKeeper
 from agentworld_node.local.home import WorldFolder, last_port
 from agentworld_node.local.invitations import Invitations, Wish
-from agentworld_node.local.manifests import Complaint, ConfigMap, Given, RefusedManifests, find_modules, parse_documents
+from agentworld_node.local.manifests import ConfigMap, Given, RefusedManifests, first_modules, parse_documents
 from agentworld_node.local.processes import LOOPBACK, bound_log, end_supervisors, is_free
 from agentworld_node.local.record import Lock, SupervisorRecord, orphans, remove_record, running_copies, write_record
 from agentworld_node.local.reports import StatusPoller
@@ -127,6 +130,7 @@ class Supervisor:
                 log.warning("ended node %s, which an earlier supervisor had left behind", node_id)
             fleet.check_entry_port()
             self._home.save_manifests(self._declared.manifests())
+            await self._take_genesis(self._declared.topology())
             driver = WorldDriver(self._home, fleet, self._poller, self._declared)
             genesis = driver.found(modules)
             if isinstance(genesis, Draft):
@@ -197,6 +201,9 @@ class Supervisor:
         """Returns the manifests that run, or ran last, with these merged in, and what became of each of these."""
         genesis = self._home.genesis()
         before = self._declared if self._declared.items else self._stored(given)
+        has_world = any(isinstance(item.resource, World) for item in given)
+        if genesis is None and has_world and before is not None and before.world.spec.join is not None:
+            before = None  # that of a card, which names no world yet
         signing: dict[str, str] = {}
         directory = self._directory
         if genesis is not None:
@@ -216,6 +223,11 @@ class Supervisor:
         if genesis is None and declared.world.spec.restore is not None:
             remedy = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
             raise InvalidField("counts on Kubernetes; here a command does it", field="spec.restore", remedy=remedy)
+        if genesis is not None and is_shared(genesis.directory) and declared.world.spec.join is None:
+            remedy = f"give it with genesisHash: {genesis_hash(genesis)}"
+            raise InvalidField(
+                "is required: this folder is a party of a shared world", field="spec.join", remedy=remedy
+            )
         if genesis is not None and declared.world.spec.world_id != genesis.world_id:
             raise InvalidField(
                 f"holds the world {genesis.world_id}, and the manifests are of another",
@@ -240,15 +252,17 @@ class Supervisor:
     def _first_modules(self, declared: DesiredState, config_maps: Sequence[ConfigMap]) -> tuple[GenesisModule, ...]:
         """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
         world = next(item for item in declared.items if isinstance(item.resource, World))
-        genesis = declared.world.spec.genesis
-        if self._home.genesis() is not None or not (genesis.modules or genesis.state):
-            return ()
-        from agentworld_sandbox import WasmSandbox  # the engine is loaded only where there is code to check
+        return first_modules(world, config_maps) if self._home.genesis() is None else ()
 
-        modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
-        if problems:
-            raise RefusedManifests([Complaint(world.source, str(world), problem) for problem in problems])
-        return modules
+    async def _take_genesis(self, topology: Topology) -> None:
+        """Gives a party the genesis that its manifest names; raises a typed error where the folder has another."""
+        spec, stored = topology.world.spec, self._home.genesis()
+        if spec.join is not None:
+            self._home.make_first_keys(topology)
+            genesis = stored or await pinned_genesis(self._home, topology)
+            check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
+            if stored is None:
+                self._home.save_genesis(genesis)
 
     def _notices(self, declared: DesiredState, given: Sequence[Given]) -> tuple[str, ...]:
         genesis = self._home.genesis()

@@ -272,6 +272,38 @@ spec:
                 - rule: '!has(self.rules) || (has(self.state) ? self.rules >= 2 : self.rules != 2)'
                   message: rules 2 are for a world that begins with a state, which needs these or later ones
                 default: {}
+              join:
+                description: Be one party of a world that several run together, and make no genesis. The name of this resource
+                  is that of the party, and worldId that of the world. Members, threshold and fault model are then up to all
+                  parties.
+                type: object
+                properties:
+                  genesisHash:
+                    description: Hash of the genesis of that world; no other is taken. While it is absent the party makes
+                      its keys, shows its card and waits.
+                    type: string
+                    maxLength: 64
+                    pattern: ^[0-9a-f]{64}$
+                  peers:
+                    description: Addresses (host:port) of nodes of that world, to begin with. Its members are found without
+                      them from then on.
+                    type: array
+                    maxItems: 64
+                    x-kubernetes-list-type: set
+                    items:
+                      type: string
+                      maxLength: 240
+                      pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$
+                  addresses:
+                    description: 'Where the other parties reach the validators of this one (host:port): the first is that
+                      of <world>-0, and so on. A validator without one has to reach a quorum of the others.'
+                    type: array
+                    maxItems: 100
+                    x-kubernetes-list-type: set
+                    items:
+                      type: string
+                      maxLength: 240
+                      pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$
               validators:
                 description: The validators that the operator makes.
                 type: object

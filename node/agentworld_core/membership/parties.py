@@ -1,0 +1,133 @@
+"""Parties of a shared world: whose each member is, and how much one party may have.
+
+A party is one home with one governance key. Its validators are called ``<party>-<number>``, and each has two labels
+among its roles in the directory: the id of that key, and its address. They are labels and no fields so that nodes and
+clients of every release read the directory.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.membership.directory import (
+    GOVERNED_BY,
+    DirectoryChanges,
+    governance_of,
+    is_shared,
+    label_of,
+    quorum_weight,
+    total_weight,
+    trusted_key_ids,
+)
+from agentworld_core.messages import Directory, Member
+
+ADDRESS_PATTERN = (
+    r"([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])"
+    r":([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
+)
+MAX_ADDRESS = 240
+"""A label has 256 characters."""
+ENOUGH_PARTIES = 4
+_REACHED_AT = "address="
+
+
+def party_named(member_id: str) -> str:
+    """Returns the party to which an id belongs, empty for one that is not ``<party>-<number>``."""
+    party, _, number = member_id.rpartition("-")
+    return party if number.isdecimal() else ""
+
+
+def party_of(member: Member) -> str:
+    """Returns the party of a member, empty in a world that is not shared."""
+    return party_named(member.member_id) if governance_of(member) else ""
+
+
+def address_of(member: Member) -> str:
+    """Returns where others dial a member; empty for one that only dials them, or that names no address."""
+    address = label_of(member, _REACHED_AT)
+    return address if re.fullmatch(ADDRESS_PATTERN, address) else ""
+
+
+def labelled(member: Member, *, governance: str, address: str) -> Member:
+    """Returns a member as a shared world lists it: with the key id of its party, and its address."""
+    roles = [role for role in member.roles if not role.startswith((GOVERNED_BY, _REACHED_AT))]
+    labels = [GOVERNED_BY + governance, *([_REACHED_AT + address] if address else [])]
+    return dataclasses.replace(member, roles=(*roles, *labels))
+
+
+def parties(directory: Directory) -> dict[str, tuple[Member, ...]]:
+    """Returns the members of each party, in the order of the directory; nothing for a world that is not shared."""
+    found: dict[str, tuple[Member, ...]] = {}
+    for member in directory.members if is_shared(directory) else ():
+        found[party_of(member)] = (*found.get(party_of(member), ()), member)
+    return found
+
+
+def governance_keys(directory: Directory) -> dict[str, str]:
+    """Returns the id of the governance key of each party."""
+    return {party: governance_of(members[0]) for party, members in parties(directory).items()}
+
+
+def seats(directory: Directory) -> tuple[object, ...]:
+    """Returns what only people change: who is a member with which weight, and by which rules all decide."""
+    weights = [(member.member_id, member.weight) for member in directory.members]
+    return weights, directory.governance_threshold, directory.fault_model, directory.rules
+
+
+def majority(count: int) -> int:
+    """Returns the threshold that is advised for so many parties: from three on, one may lose its key."""
+    return count // 2 + 1
+
+
+def check_shares(directory: Directory) -> None:
+    """Raises InvalidField unless all members and keys belong to a party, and no party can decide alone."""
+    found, keys = parties(directory), governance_keys(directory)
+    if not found or "" in found:
+        raise InvalidField("must all belong to a party", field="members", remedy="admit a party by its card")
+    listed = [key.key_id for key in (*directory.governance, *(key for m in directory.members for key in m.keys))]
+    governing, revoked = [key.key_id for key in directory.governance], [item.key_id for item in directory.revoked]
+    if (
+        len(listed) != len(trusted_key_ids(directory))
+        or any(governance_of(member) != keys[party] for party, members in found.items() for member in members)
+        or sorted(governing) != sorted(key_id for key_id in keys.values() if key_id not in revoked)
+    ):
+        says = "must have one key of each party and no other, and no key may serve twice"
+        raise InvalidField(says, field="governance", remedy="admit a party by its card")
+    for party, weight in _weights(found).items():
+        if weight >= quorum_weight(directory):
+            says = f"{party} would have {weight} of {total_weight(directory)} votes, and decide alone"
+            raise InvalidField(says, field="members", remedy="give it fewer validators, or take in more parties")
+    if not 2 <= directory.governance_threshold <= len(governing):
+        says = f"must be 2 to {len(governing)}: no party may change the members alone"
+        raise InvalidField(says, field="--threshold", value=directory.governance_threshold)
+
+
+def risks(directory: Directory) -> Iterator[str]:
+    """Yields what people should know who run a world in these shares; nothing for one that is not shared."""
+    found, total = _weights(parties(directory)), total_weight(directory)
+    needed = [party for party, weight in found.items() if total - weight < quorum_weight(directory)]
+    if needed:
+        remedy = "give each party less than a third of the votes"
+        if len(found) < ENOUGH_PARTIES:
+            remedy = f"take in {'a fourth party' if len(found) == 3 else 'two more parties'}, if only as witness"
+        yield f"the world stops while {' or '.join(needed)} is away, or wants it to: {remedy}"
+    if found and directory.governance_threshold >= len(directory.governance):
+        yield "all parties must sign: if one loses its governance key or refuses, the members never change again"
+
+
+def without(current: Directory, names: Collection[str]) -> DirectoryChanges:
+    """Returns the change by which these parties or validators leave; a party's key goes with its last validator."""
+    for name in names:
+        if not any(name in (member.member_id, party_of(member)) for member in current.members):
+            known = ", ".join([*parties(current), *(member.member_id for member in current.members)])
+            raise NotFound("is no party and no member", field="NAME", value=name, remedy=f"use one of {known}")
+    members = [item for item in current.members if item.member_id not in names and party_of(item) not in names]
+    gone = {governance_of(member) for member in current.members} - {governance_of(member) for member in members}
+    return DirectoryChanges(members=members, governance=[key for key in current.governance if key.key_id not in gone])
+
+
+def _weights(found: Mapping[str, Iterable[Member]]) -> dict[str, int]:
+    return {party: sum(member.weight for member in members) for party, members in found.items()}

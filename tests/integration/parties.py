@@ -1,0 +1,221 @@
+"""Five parties on hosts of their own run one world, by the commands of the manual. Runs in namespaces of its own.
+
+``python -m tests.integration.parties FOLDER [SECONDS]`` keeps one party away for so long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from agentworld_core.codec import encode
+from agentworld_core.consensus.height import draft_vote
+from agentworld_core.ids import topic
+from agentworld_core.messages import PREVOTE, Round
+from agentworld_core.signing import sign
+from agentworld_node.local.home import WorldFolder
+from agentworld_node.network.port import Peer
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from tests.integration.blackbox.isolation import is_inside, run_inside
+from tests.integration.blackbox.machines import NAMESPACES, open_network, run
+from tests.integration.worlds import CLI, SECONDS, resource, until
+
+BEGAN = time.monotonic()
+PAUSE_SECONDS = 0.5
+
+
+def say(what: str) -> None:
+    print(f"{time.monotonic() - BEGAN:5.0f} s  {what}", flush=True)
+
+
+class Host:
+    """A machine with one party; its gateway can be reached there alone."""
+
+    def __init__(self, name: str, number: int, folder: Path):
+        self.name, self.address, self.folder = name, f"198.18.0.{10 + number}:4001", folder / name
+        self.home = WorldFolder(self.folder / "agentworld" / name)
+        self.folder.mkdir()
+        self._there = ("nsenter", f"--net={NAMESPACES / name}")
+        run("ip", "netns", "add", name)
+        run("ip", "link", "add", f"to-{name}", "type", "veth", "peer", "name", "eth0", "netns", name)
+        run("ip", "link", "set", f"to-{name}", "master", "hub", "up")
+        run(*self._there, "ip", "addr", "add", f"{self.address.partition(':')[0]}/24", "dev", "eth0")
+        for device in ("eth0", "lo"):
+            run(*self._there, "ip", "link", "set", device, "up")
+
+    async def start(self, *words: object) -> asyncio.subprocess.Process:
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("AGENTWORLD_")}
+        return await asyncio.create_subprocess_exec(
+            *self._there,
+            *CLI,
+            *map(str, words),
+            cwd=self.folder,
+            env=environment | {"XDG_DATA_HOME": str(self.folder)},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
+
+    async def ended(self, process: asyncio.subprocess.Process) -> tuple[str, str]:
+        out, err = await asyncio.wait_for(process.communicate(), SECONDS)
+        assert process.returncode == 0, f"{self.name}: {out.decode()} {err.decode()}"
+        return out.decode(), err.decode()
+
+    async def does(self, *words: object) -> Any:
+        return json.loads((await self.ended(await self.start(*words, "-o", "json")))[0])
+
+    async def when(self, check: Callable[[Any], Any], what: str) -> Any:
+        """Returns what the check finds in the state of the world, as ``agentworld status`` has it."""
+        state: Any = None
+
+        async def look() -> Any:
+            nonlocal state
+            await asyncio.sleep(PAUSE_SECONDS)
+            state = (await self.does("status"))["local_world"]
+            return check(state) or None
+
+        try:
+            return await until(look, f"{what} at {self.name}")
+        except AssertionError as error:
+            raise AssertionError(f"{error}: {state}") from None
+
+    async def signs(self, reason: str) -> None:
+        """Signs a document by the command that the status gives."""
+        pattern = re.compile(rf"\({reason}\) waits for signatures.* Next: agentworld (.*)")
+        found = await self.when(lambda state: pattern.search("\n".join(state["notes"])), f"{reason} waits")
+        await self.does(*found[1].split())
+
+
+class World:
+    """The hosts, and what they have acknowledged."""
+
+    def __init__(self, folder: Path):
+        self.hosts = [Host(name, number, folder) for number, name in enumerate(("ada", "bo", "cy", "di", "eve"))]
+        self.agents: list[str] = []
+
+    async def act(self, *hosts: Host) -> None:
+        for host in hosts:
+            agent = f"agent-{len(self.agents)}"
+            await host.does("submit", "--agent", agent, "agent.register", '{"position": [0, 0]}')
+            self.agents.append(agent)
+
+    async def decide(self, words: list[object], reason: str, first: Host, *others: Host) -> None:
+        file = (await first.does("governance", "prepare", *words))["file"]
+        await first.does("governance", "sign", file)
+        await first.does("governance", "submit", file)
+        for host in others:
+            await host.signs(reason)
+
+    async def found(self, first: Host, *others: Host) -> None:
+        hosts = [first, *others]
+        cards = await asyncio.gather(*(host.does("card", host.name, "--address", host.address) for host in hosts))
+        founding = await first.start("found", "shared", *(card["card"] for card in cards), "--detach")
+        while (line := (await founding.stderr.readline()).decode().split())[:2] != ["agentworld", "join"]:
+            assert not founding.stderr.at_eof(), "no invitation was printed"
+        # The last comes when the others run already.
+        joining = [await host.start("join", line[2], "--detach") for host in others[:-1]]
+        await asyncio.gather(*(host.ended(one) for host, one in zip(hosts, [founding, *joining], strict=False)))
+        await others[-1].does("join", line[2], "--detach")
+
+
+async def vote_twice(cheat: Host, witness: Host) -> None:
+    """Sends two votes of one round with the keys of a party that is down."""
+    home, name = cheat.home, f"{cheat.name}-0"
+    network = TlsNetwork(NetworkConfig(seed=home.identity(name).seed))
+    await network.start()
+    network.set_peers([Peer("", (witness.address,))])
+
+    async def is_proven() -> bool:
+        status = await witness.does("status")
+        for letter in "ab":
+            place = {"height": status["head"]["height"] + 1, "round_": Round(0, 0), "phase": PREVOTE}
+            vote = draft_vote(home.last_directory(), validator_id=name, block_hash=letter * 64, **place)
+            await network.publish(topic("shared", "consensus.vote"), encode(sign(vote, home.signers(name)[1])))
+        return bool(status["evidence"])
+
+    try:
+        await until(is_proven, "two votes are proven")
+    finally:
+        await network.stop()
+
+
+async def live(world: World, away_seconds: float) -> None:
+    ada, bo, cy, di, eve = world.hosts
+    await world.found(ada, bo, cy, di)
+    for host in (ada, bo, cy, di):
+        await host.when(lambda state: state["voting"] == 4 and state["settled"], "all four vote")
+    await world.act(ada, bo, cy, di)
+    say("founded: four vote, and each has taken an action")
+
+    await di.does("down")
+    left = time.monotonic()
+    key = resource("MembershipKey", "bo-0", world="bo", validator="bo-0", generation=2)
+    (bo.folder / "key.yaml").write_text(yaml.safe_dump(key))
+    await bo.does("apply", "-f", "key.yaml")
+    invitation = (await bo.does("invite"))["invitation"]
+    _, said = await eve.ended(await eve.start("join", invitation, "--as", "eve", "--address", eve.address, "--detach"))
+    assert "is founded by these parties" in said
+    await world.decide(["admit", eve.folder / "eve.card"], "admit eve", ada, bo, cy)
+    await eve.when(lambda state: (state["voting"], state["members"]) == (4, 5), "the fifth votes")
+    await world.act(eve, ada)
+    say("one is away, and a fifth is admitted")
+    while time.monotonic() - left < away_seconds:
+        await world.act(world.hosts[len(world.agents) % 3])
+        await asyncio.sleep(20)
+    await di.does("up", "--detach")
+    await di.when(lambda state: state["voting"] == 5, "all five vote")
+    await bo.when(lambda state: state["nodes"][0]["active_key_id"] == bo.home.signers("bo-0")[2].key_id, "it rotates")
+    await world.act(di)
+    say("it is back, and another has rotated its key meanwhile")
+
+    await cy.does("down")
+    await vote_twice(cy, ada)
+    await bo.when(lambda state: "governance prepare remove cy" in "".join(state["problems"]), "the proof is told")
+    await world.decide(["remove", "cy"], "remove cy", bo, di, eve)
+    await ada.when(lambda state: state["members"] == 4 and not state["problems"], "the cheat is out")
+    await cy.does("up", "--detach")
+    say("one has voted twice, and is thrown out")
+
+    for host in (ada, bo, di, eve):
+        await host.when(lambda state: state["voting"] == 4, "the world can lack it")
+        await host.does("down")
+        await world.act(bo if host is ada else ada)
+        await host.does("up", "--detach")
+    say("each has stopped and started while the world went on")
+
+    pinned = (await ada.does("invite"))["genesis_hash"]
+    for host in world.hosts:
+        height = (await ada.does("status"))["head"]["height"]
+        await host.when(lambda state, height=height: all(n["height"] >= height for n in state["nodes"]), "all is there")
+        await host.does("verify", "--replay", "--genesis-hash", pinned)
+        events, _ = await host.ended(await host.start("events", "agent.registered", "-o", "json"))
+        assert [json.loads(line)["agent_id"] for line in events.splitlines()] == world.agents
+    say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
+
+
+def main(folder: Path, away_seconds: float) -> None:
+    open_network()
+    try:
+        asyncio.run(live(World(folder), away_seconds))
+    except BaseException:
+        for log in sorted(
+            (*folder.glob("*/agentworld/*/supervisor.log"), *folder.glob("*/agentworld/*/nodes/*-0/log"))
+        ):
+            print(f"\n=== {log}\n{log.read_text()[-2000:]}")
+        raise
+
+
+if __name__ == "__main__":
+    if not is_inside():
+        sys.exit(run_inside("tests.integration.parties", sys.argv[1:]))
+    main(Path(sys.argv[1]).absolute(), float(sys.argv[2]) if sys.argv[2:] else 0.0)

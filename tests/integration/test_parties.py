@@ -1,0 +1,18 @@
+"""A world of several parties, each on a host of its own."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.integration.blackbox import isolation
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_parties_found_a_world_admit_one_and_throw_one_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if missing := isolation.prepare():
+        pytest.skip(missing)
+    monkeypatch.chdir(ROOT)
+    assert isolation.run_inside("tests.integration.parties", [str(tmp_path)]) == 0

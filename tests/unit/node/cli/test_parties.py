@@ -1,0 +1,121 @@
+"""``agentworld card``, ``found`` and ``join`` as far as they need no running world."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import textwrap
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from typer.testing import CliRunner, Result
+
+from agentworld_core.codec import encode_value
+from agentworld_core.errors import InvalidField
+from agentworld_core.membership import cards
+from agentworld_core.membership.cards import Invitation, read_card, read_invitation
+from agentworld_core.membership.drafts import read_draft
+from agentworld_node.cli.app import FAILED, NO_ANSWER, app
+from agentworld_node.cli.signing import given_card
+from agentworld_node.local import founding
+from agentworld_node.local.processes import free_port
+
+
+@pytest.fixture(autouse=True)
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
+
+
+def run(*words: object) -> Result:
+    return CliRunner().invoke(app, list(map(str, words)))
+
+
+def card(name: str, *words: object) -> Any:
+    result = run("card", name, *words, "-o", "json")
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)
+
+
+def refused(*words: object, exit_code: int = FAILED) -> str:
+    result = run(*words)
+    assert result.exit_code == exit_code, result.output
+    return " ".join(result.output.split())
+
+
+def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() -> None:
+    first = card("ada", "--address", "ada.example:4001")
+    assert card("ada") == first
+    moved = card("ada", "--address", "ada.example:4002", "--address", "[2001:db8::1]:4002")
+    assert moved["governance_key_id"] == first["governance_key_id"]
+    assert [member.member_id for member in given_card("ada.card").members] == ["ada-0", "ada-1"]
+
+
+@pytest.mark.parametrize("address", ["ada.example", "http://ada.example:4001", "ada.example:70000", "::1:4001"])
+def test_a_wrong_address_makes_nothing(address: str, tmp_path: Path) -> None:
+    assert "host:port" in refused("card", "ada", "--address", address)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_card_is_read_as_mail_and_editors_leave_it(encoding: str, tmp_path: Path) -> None:
+    text = card("ada")["card"]
+    (tmp_path / "mail").write_bytes("".join(f"> {line}\r\n" for line in textwrap.wrap(text, 70)).encode(encoding))
+    assert given_card("mail") == given_card(text) == given_card("ada.card")
+
+
+def test_a_card_that_was_cut_or_changed_is_refused() -> None:
+    text = card("ada", "--address", "ada.example:4001")["card"]
+    whole, other = read_card(text, field=""), read_card(card("bo")["card"], field="")
+    member = whole.members[0]
+    for wrong, says in {
+        text[:-1]: "a part of it is missing",
+        text[:200]: "a part of it is missing",
+        dataclasses.replace(whole, members=(dataclasses.replace(member, weight=9),)).text(): "has not signed",
+        dataclasses.replace(whole, signatures=whole.signatures[:-1]).text(): "has not signed",
+        dataclasses.replace(whole, members=(member, *other.members)).text(): "not those of one party",
+        "aw1abc": "does not begin with awcard1",
+    }.items():
+        with pytest.raises(InvalidField, match=says):
+            read_card(wrong, field="CARD")
+
+
+VALUES = st.recursive(
+    st.integers(0, 9) | st.binary(max_size=40) | st.text(max_size=9), lambda more: st.lists(more, max_size=3)
+)
+
+
+@given(VALUES)
+def test_whatever_a_text_holds_it_is_refused_in_words(value: Any) -> None:
+    assert encode_value(value)
+    with pytest.raises(InvalidField):
+        read_card(cards._text(cards.CARD, value), field="CARD")
+    with pytest.raises(InvalidField):
+        read_invitation(cards._text(cards.INVITATION, [value, value, [value]]), field="INVITATION")
+
+
+def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ada", "bo", "cy"):
+        card(name, "--address", f"{name}.example:4001")
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
+    assert "two cards have this name" in refused("found", "shared", "ada.card", "ada.card")
+    assert "decide alone" in refused("found", "shared", "ada.card")
+    assert "take in a fourth party" in run("found", "shared", "ada.card", "bo.card", "cy.card").output
+    for name in ("ada", "bo", "ada"):
+        key = tmp_path / "home" / "agentworld" / name / "keys" / f"{name}-governance" / "g1.pem"
+        assert run("governance", "sign", "genesis.cbor", "--key", key).exit_code == 0
+    assert not read_draft((tmp_path / "genesis.cbor").read_bytes(), file="").lacks()
+
+
+def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    card("ada")
+    monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
+    nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
+    assert "nobody answers at 127.0.0.1" in refused("join", nowhere, exit_code=NO_ANSWER)
+    assert "is no invitation" in refused("join", nowhere[:-3])
+    card("bo")
+    assert "name one of ada, bo" in refused("join", nowhere)
