@@ -62,6 +62,12 @@ class SharedClient(FakeClient):
     async def offer_draft(self, document: Any) -> None:
         self._chain.offer(document)
 
+    async def publish_revocation(self, statement: Revocation, *, force: bool = False) -> dict[str, Any]:
+        await super().publish_revocation(statement, force=force)
+        for member in self._chain.current.members:  # by gossip
+            self._chain.revoked.setdefault(member.member_id, {}).setdefault(statement.key_id, statement)
+        return {}
+
 
 class SharedPoller(FakePoller):
     def client(self, node_id: str) -> Any:
