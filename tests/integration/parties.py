@@ -157,6 +157,10 @@ async def live(world: World, away_seconds: float) -> None:
     await world.act(ada, bo, cy, di)
     say("founded: four vote, and each has taken an action")
 
+    for words in (("time", "--speed", "10"), ("reset", "--yes")):
+        refusal = await (await ada.start(*words)).communicate()
+        assert b"shared world" in refusal[1], refusal
+
     await di.does("down")
     left = time.monotonic()
     key = resource("MembershipKey", "bo-0", world="bo", validator="bo-0", generation=2)

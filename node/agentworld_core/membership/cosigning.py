@@ -27,9 +27,19 @@ from agentworld_core.membership.directory import (
     trusted_key_ids,
 )
 from agentworld_core.membership.drafts import WAITS_MS, Draft
-from agentworld_core.membership.parties import check_shares, governance_keys, parties, party_of, seats
-from agentworld_core.messages import MAX_REVOKED, Directory, Genesis, Revocation
+from agentworld_core.membership.parties import (
+    address_of,
+    check_shares,
+    governance_keys,
+    labelled,
+    parties,
+    party_of,
+    seats,
+)
+from agentworld_core.messages import MAX_REVOKED, Directory, Genesis, Member, Revocation
 from agentworld_core.signing import Signer, unsigned
+
+_CLOCKS_DIFFER_MS = 3_600_000
 
 
 @dataclass(frozen=True)
@@ -50,7 +60,7 @@ class History:
             party = party_of(member)
             for key_id in (governance_of(member), *(key.key_id for key in member.keys)) if party else ():
                 owners[key_id] = party if owners.get(key_id, party) == party else ""
-        same = before is not None and seats(before) == seats(directory)
+        same = before is not None and not _is_for_people(before, directory)
         return History(owners, self.seats_since if same else directory.epoch)
 
 
@@ -128,6 +138,8 @@ class Cosigner:
             return is_new and document.world_id == self.current.world_id
         if isinstance(document, Genesis) or is_expired(document, self.now_ms) or not document.activation_delay:
             return False
+        if document.expires_at_ms is None or document.expires_at_ms > self.now_ms + WAITS_MS + _CLOCKS_DIFFER_MS:
+            return False
         try:
             check_proposal(self.current, document)
             check_shares(document)
@@ -181,6 +193,8 @@ class Cosigner:
                 if not here.lacks() or (self._is_signed_here(here) and not self.business_of(here)):
                     yield document
             elif self._is_signed_here(draft) and self.history.seats_since <= then.epoch < self.current.epoch:
+                if governance_keys(then).get(self.party) not in self.key_ids:
+                    continue  # no person has signed that: it admits this party, whatever else it does
                 again = _carried_over(document, then, self.current)
                 if again is not None and self.fits(again):
                     yield cast("Directory", self.signed(self.draft(again)).document)
@@ -190,7 +204,19 @@ class Cosigner:
 
     def _removes(self, draft: Draft) -> list[str]:
         document = draft.document
-        return [p for p in parties(self.current) if isinstance(document, Directory) and p not in parties(document)]
+        if not isinstance(document, Directory):
+            return []
+        return [*(parties(self.current).keys() - parties(document).keys()), *_replaced(self.current, document)]
+
+
+def _replaced(before: Directory, after: Directory) -> list[str]:
+    """Returns the parties that get another governance key without the signature of the one they have."""
+    signed, new = [item.key_id for item in after.signatures], governance_keys(after)
+    return [party for party, key in governance_keys(before).items() if new.get(party, key) != key and key not in signed]
+
+
+def _is_for_people(before: Directory, after: Directory) -> bool:
+    return seats(before) != seats(after) or bool(_replaced(before, after))
 
 
 def _key_of(document: Directory | Revocation | Genesis) -> str:
@@ -204,16 +230,26 @@ def _carried_over(document: Directory, then: Directory, now: Directory) -> Direc
     """
 
     def on(base: Directory) -> Directory:
-        newer = dict(zip(then.members, base.members, strict=True))
-        members = [newer.get(member, member) for member in document.members]
+        keys_now, listed = governance_keys(base), {member.member_id: member for member in base.members}
+
+        def newest(member: Member) -> Member:
+            party = party_of(member)
+            if party not in keys_now or party in _replaced(then, document):
+                return member
+            known = listed.get(member.member_id) or labelled(
+                member, governance=keys_now[party], address=address_of(member)
+            )
+            return dataclasses.replace(known, weight=member.weight)
+
+        members = [newest(member) for member in document.members]
         named = [governance_of(member) for member in members]
         keys = {key.key_id: key for key in (*document.governance, *base.governance) if key.key_id in named}
         threshold = document.governance_threshold
         changes = DirectoryChanges(members=members, governance=keys.values(), governance_threshold=threshold)
         return _like(document, base, changes)
 
-    is_for_people = seats(document) != seats(then) and seats(then) == seats(now)
-    return on(now) if is_for_people and on(then) == unsigned(document) else None
+    is_open = _is_for_people(then, document) and seats(then) == seats(now)
+    return on(now) if is_open and on(then) == unsigned(document) else None
 
 
 def _like(document: Directory, base: Directory, changes: DirectoryChanges) -> Directory:

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.membership.directory import (
+    CRASH,
     GOVERNED_BY,
     DirectoryChanges,
     governance_of,
@@ -114,6 +115,8 @@ def risks(directory: Directory) -> Iterator[str]:
         if len(found) < ENOUGH_PARTIES:
             remedy = f"take in {'a fourth party' if len(found) == 3 else 'two more parties'}, if only as witness"
         yield f"the world stops while {' or '.join(needed)} is away, or wants it to: {remedy}"
+    if found and directory.fault_model == CRASH:
+        yield f"with the fault model {CRASH} one party that lies can have two blocks decided at one height"
     if found and directory.governance_threshold >= len(directory.governance):
         yield "all parties must sign: if one loses its governance key or refuses, the members never change again"
 

@@ -22,6 +22,7 @@ from agentworld_client.system_errors import system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import check_id, id_like
+from agentworld_core.ledger.first_state import first_state
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP, World
 from agentworld_core.membership.cards import Card, read_invitation
@@ -123,9 +124,13 @@ def found(
     given = [given_card(item) for item in cards]
     make = _genesis_maker(check_id(world, field="WORLD"), given, threshold, filename or [])
     draft = make(unix_ms())
+    if not any(address_of(member) for one in given for member in one.members):
+        remedy = "one at least makes it again: agentworld card --address HOST:PORT"
+        raise InvalidField("none has an address, so the parties cannot reach each other", field="CARD", remedy=remedy)
     _explain(draft)
     folder = _folder_of(given, data)
     if folder is None:
+        _say("No card is of this machine. If you are a party, give yours too; this genesis is for Kubernetes alone.")
         return prepared(draft, None)
     with _party(None, folder, [], new=True) as party:
         # The invitation that was sent before an interruption stays good.
@@ -133,7 +138,7 @@ def found(
             copy = read_draft(begun, file=draft.file_name)
             draft = copy if same_document(copy, make(cast("Genesis", copy.document).created_at_ms)) else draft
         genesis = cast("Genesis", draft.document)
-        _check_own_entry(party, genesis)
+        _is_founder(party, draft)
         invitation = invitation_to(genesis.directory, genesis_hash(bare(genesis)))
         _say(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
 
@@ -186,18 +191,18 @@ def join(
     invited = read_invitation("".join(invitation), field="INVITATION")
     with _party(name, data, address or [], new=True) as party:
 
-        async def agree() -> Genesis:
+        async def agree() -> tuple[Genesis, bool]:
             async with meeting(party.home, party.topology, invited.peers) as met:
                 draft = await met.ask(invited)
                 _explain(draft)
-                is_founder = _check_own_entry(party, cast("Genesis", draft.document))
+                is_founder = _is_founder(party, draft)
                 if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
                     raise typer.Exit(FAILED)
-                return await met.agree(invited, draft, waits=_waiting())
+                return await met.agree(invited, draft, waits=_waiting()), is_founder
 
-        genesis = asyncio.run(agree())
+        genesis, is_founder = asyncio.run(agree())
         party.begin(genesis, invited.peers)
-        if party.topology.party not in parties(genesis.directory):
+        if not is_founder:
             file = _write_card(party.card())
             _say(
                 f"You vote once you are admitted. Send {file} to any party, for `agentworld governance prepare admit`."
@@ -281,17 +286,20 @@ def _declared(manifests: list[dict[str, Any]]) -> DesiredState:
     return declare(None, given, settled=False, signing_keys={})[0]
 
 
-def _check_own_entry(party: Party, genesis: Genesis) -> bool:
-    """True when a genesis has this party; InvalidField when it has its name with other keys."""
+def _is_founder(party: Party, draft: Draft) -> bool:
+    """True when a genesis has this party; InvalidField when one that is to be signed has its name with other keys."""
     name, own = party.topology.party, party.card().members
-    listed = parties(genesis.directory).get(name, ())
+    listed = parties(cast("Genesis", draft.document).directory).get(name, ())
     keys = [[(one.member_id, one.peer_id, one.keys, governance_of(one)) for one in item] for item in (listed, own)]
     if listed and keys[0] != keys[1]:
+        says = f"{name} is a founder with other keys than those here"
         remedy = (
             "if that is your card, give the folder in which it was made with --data; else take another name with --as"
         )
-        raise InvalidField("is a founder with other keys than those here", field="NAME", value=name, remedy=remedy)
-    return bool(listed)
+        if draft.lacks():
+            raise InvalidField(says, remedy=remedy)
+        _say(f"warning: {says}. If they are lost, this card is admitted with --replace")
+    return keys[0] == keys[1]
 
 
 # The genesis, and what people are told
@@ -329,6 +337,8 @@ def _explain(draft: Draft) -> None:
     for party, members in parties(directory).items():
         where = ", ".join(address_of(member) or "no address" for member in members)
         _say(f"  {party}: votes {sum(member.weight for member in members)}, governance key {keys[party]}, {where}")
+    if (earlier := first_state(genesis)) is not None:
+        _say(f"  state: that of {earlier.world_id} at height {earlier.height}")
     for module in split_modules(genesis.modules)[0]:
         manifest = manifest_of(module, "module")
         _say(f"  rules: {value_text(manifest['module_id'])} {value_text(manifest['version'])}")

@@ -418,6 +418,10 @@ def reset(
 ) -> Answer:
     """Start a world over: stop it, delete its blocks and its keys for good, keep its manifests."""
     found = _world_to_reset(world, data)
+    if WorldFolder(found.folder).last_directory() is not None:
+        says = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
+        remedy = f"to leave, have the others sign `agentworld governance prepare remove {found.name}`"
+        raise InvalidField(says, field="WORLD", value=found.name, remedy=remedy)
     if not yes:
         _confirm(found)
     if is_running(found.folder):

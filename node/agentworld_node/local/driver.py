@@ -234,9 +234,10 @@ class WorldDriver:
         gone += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
         for node_id in gone:
             await self._fleet.forget(node_id, data=topology.world.spec.deletion_policy == "Delete")
-        self._fleet.configure(topology, staying, seen.membership.in_force)
-        if topology.party and seen.membership.in_force is not None:
-            self._home.save_last_directory(seen.membership.in_force)
+        # Also while nodes are behind: they need the newest addresses to catch up.
+        if topology.party and seen.directory is not None:
+            self._home.save_last_directory(seen.directory)
+        self._fleet.configure(topology, staying, self._home.last_directory())
         if topology.world.spec.backup.recipients or self._home.sealed_keys().name:
             self._keep_keys(topology)
         wanted = [node for node in staying if not seen.is_suspended(node)]

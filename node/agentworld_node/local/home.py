@@ -204,12 +204,14 @@ class WorldFolder:
             self._write(path, encode(signed.directory))
 
     def last_directory(self) -> Directory | None:
-        """Returns the directory that a party saw in force last, for the addresses in it."""
+        """Returns the newest directory that a party has seen, for the addresses in it."""
         return self._read(self.folder / "directory.cbor", lambda data: decode(Directory, data))
 
     def save_last_directory(self, directory: Directory) -> None:
-        """Notes where the other parties are: by the next start the founders may all have moved."""
-        self._write(self.folder / "directory.cbor", encode(directory))
+        """Notes where the other parties are: by the next start the founders may all have moved. The newest stays."""
+        known = self.last_directory()
+        if known is None or known.epoch < directory.epoch:
+            self._write(self.folder / "directory.cbor", encode(directory))
 
     def renewal(self) -> Draft | None:
         """Returns the directory of new validators that this world cannot start without, until it is complete."""

@@ -138,7 +138,7 @@ async def restore_world(
         if (kept := found.copy.keys(topology)) is not None:
             home.take_up(kept)
         held = {signer.key_id for signer in home.all_signers()}
-        if not new_keys:
+        if not new_keys or topology.party:
             check_voters(found.copy.directory, held)
         home.save_genesis(await source.genesis())
         home.save_signed(Signed(revocations={item.key_id: item for item in found.copy.revocations}))

@@ -293,7 +293,8 @@ class Supervisor:
         try:
             url = await control.start()
             with contextlib.suppress(OSError):  # of a full disk the pass tells
-                self.time.begin(url)
+                if self._declared.world.spec.join is None:  # nodes with a hold believe each other's clocks
+                    self.time.begin(url)
             while not self._stopping.is_set():
                 self._wake.clear()
                 await self._check_folder(fleet)
@@ -355,7 +356,10 @@ class Supervisor:
         now = time.monotonic()
         if now >= self._next_look:
             self._next_look = now + COPIES_SECONDS
-            found = await asyncio.to_thread(running_copies, self._home.folder, self._home.genesis_file.name)
+            # Other parties have the same genesis, and other keys.
+            topology, witness = self._declared.topology(), self._home.genesis_file.name
+            witness = f"keys/identities/{topology.members[0].node_id}.copy" if topology.party else witness
+            found = await asyncio.to_thread(running_copies, self._home.folder, witness)
             self._copied = [
                 f"a copy of this world runs in {folder} (process {pid}): both sign with the same keys and go different "
                 f"ways; stop one with `agentworld down --data {shlex.quote(str(folder))}`"
@@ -443,6 +447,10 @@ class ControlServer:
 
     async def _time(self, request: web.Request) -> web.Response:
         wish = json_of(await request.read())
+        if wish and self._supervisor.state.party:
+            raise InvalidField(
+                "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
+            )
         return web.json_response(await self._supervisor.time.change(wish, self._supervisor.state.gateway))
 
     async def _world(self, _request: web.Request) -> web.Response:

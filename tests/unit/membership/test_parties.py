@@ -15,7 +15,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import CARD, INVITATION
 from agentworld_core.membership.directory import DirectoryChanges, find_member, key_entry, next_directory, with_keys
 from agentworld_core.membership.drafts import WAITS_MS
-from agentworld_core.membership.parties import address_of, governance_keys, labelled
+from agentworld_core.membership.parties import address_of, governance_keys, labelled, without
 from agentworld_core.messages import Member, Revocation
 from agentworld_core.planning.genesis import check_shared, shared_genesis
 from agentworld_core.planning.roll import PARTY_TURN_MS, wait_for_others
@@ -295,6 +295,52 @@ async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> N
         world[name].sign(admission)  # the same bytes as then, which whoever writes to the folder may have kept
     await world.rounds()
     assert (world.members, len(world.chain.directories)) == (AT_FIRST, 3)
+
+
+def replacing(world: Shared, card: Any, *also: str) -> Any:
+    rest = without(world.chain.current, [card.party, *also])
+    members, keys = [*rest.members, *card.members], [*rest.governance, card.governance]
+    return world.draft(DirectoryChanges(members=members, governance=keys))
+
+
+async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotating(world: Shared) -> None:
+    new = world.join("new", party("di"))
+    world["ada"].sign(replacing(world, new.card()))
+    world["di"].edit(key_of("di", generation=2, **AT_ONCE))
+    await world.rounds()
+    for name in ("bo", "cy"):
+        world[name].sign(*(draft for draft in world[name].waiting() if draft.may_sign(new.signer.key_id)))
+    await world.rounds()
+    assert governance_keys(world.chain.current)["di"] == new.signer.key_id
+    assert new.base.settled
+
+
+async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = Shared(tmp_path, ("ada", "bo", "cy"))
+    monkeypatch.setattr(driver, "unix_ms", lambda: world.now_ms)
+    await world.rounds(2)
+    new = world.join("new", party("cy"))
+    world["ada"].sign(replacing(world, new.card(), "bo"))
+    await world.rounds(3)
+    honest = replacing(world, new.card())
+    for name in ("ada", "bo"):
+        world[name].sign(honest)
+    await world.rounds()
+    assert governance_keys(world.chain.current)["cy"] == new.signer.key_id
+    assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
+    assert not new.waiting()
+
+
+async def test_a_change_of_weight_that_outlasts_a_rotation_brings_no_old_key_back(world: Shared) -> None:
+    ada, *rest = world.chain.current.members
+    world["bo"].sign(world.draft(DirectoryChanges(members=[dataclasses.replace(ada, weight=2), *rest])))
+    world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
+    await world.rounds()
+    (draft,) = world["cy"].waiting()
+    assert draft.document.members[0] == dataclasses.replace(world.chain.current.members[0], weight=2)
+    assert world.members["ada-0"] == [2]
 
 
 async def test_a_document_that_too_few_sign_expires(world: Shared) -> None:

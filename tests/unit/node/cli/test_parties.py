@@ -111,6 +111,10 @@ def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, mo
     assert not read_draft((tmp_path / "genesis.cbor").read_bytes(), file="").lacks()
 
 
+def test_parties_that_cannot_reach_each_other_found_nothing() -> None:
+    assert "none has an address" in refused("found", "shared", card("ada")["card"], card("bo")["card"])
+
+
 def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.MonkeyPatch) -> None:
     card("ada")
     monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
