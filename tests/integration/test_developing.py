@@ -121,7 +121,9 @@ async def test_quiet_shows_where_rules_fail_and_nothing_else(tmp_path: Path, mon
     inn = tmp_path / "inn.py"
     rules = "from agentworld import *\nstart({'beds': 3})\n@every_beat()\ndef let(inn):\n    inn['beds'] -= 1\n"
     inn.write_text(f"{rules}    emit('inn.asks', fee=6 // inn['beds'])\n", encoding="utf-8")
-    async with session(inn, tmp_path / "out", "--quiet") as dev:
+    monkeypatch.setenv("AGENTWORLD_SHARE_AT", "127.0.0.1")
+    async with session(inn, tmp_path / "out", "--quiet", "--share") as dev:
         await dev.says("ZeroDivisionError")
     assert "inn 1.0.0 is in force" in dev.text()
     assert 'inn.asks {"fee"' not in dev.text()
+    assert "inn.py --quiet --share" in dev.text(), "the command that goes on has both"

@@ -11,7 +11,7 @@ import os
 import shlex
 import signal
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -123,38 +123,44 @@ async def dev(
     address = gateway or running_gateway(folder)
     if fresh:
         _begin_again(folder, address)
-    ended = asyncio.Event()
     async with contextlib.AsyncExitStack() as stack:
         world: asyncio.Task[None] | None = None
         if address is None:
-            own = await stack.enter_async_context(_own_world(folder, files, settings or [], output))
+            flags = [flag for flag, given in (("--all", everything), ("--quiet", quiet), ("--share", share)) if given]
+            options = [*(f"--set={one}" for one in settings or []), *flags]
+            own = await stack.enter_async_context(_own_world(folder, files, options, output))
             address, world = own[0], own[1]
         workshop = await stack.enter_async_context(_workshop(address, _name_of(files[0]), output))
         if share and (behind := folder_behind(address)):
             links = await invite(behind)
             print_json(links.document) if output is Output.json else links.show()
-        loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, ended.set)
-        works: list[asyncio.Task[Any]] = [
-            asyncio.create_task(workshop.watch(sources)),
-            asyncio.create_task(workshop.tell(everything=everything or output is Output.json, quiet=quiet)),
-            asyncio.create_task(workshop.tell_repeats()),
-            asyncio.create_task(ended.wait()),
-            *([] if output is Output.json else [asyncio.create_task(follow_keys(address, stays=not world))]),
+        stack.callback(workshop.begin_again)
+        works = [
+            workshop.watch(sources),
+            workshop.tell(everything=everything or output is Output.json, quiet=quiet),
+            workshop.tell_repeats(),
+            *([] if output is Output.json else [follow_keys(address, stays=not world)]),
         ]
-        try:
-            await asyncio.wait([*works, *([world] if world else [])], return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for work in works:
-                work.cancel()
-            results = await asyncio.gather(*works, return_exceptions=True)
-            workshop.begin_again()
-        for result in results:
-            if isinstance(result, Exception):
-                raise result
-        if world is None:
-            _say(output, {"gateway": address}, f"the world at {address} goes on, with the rules that are in force")
+        await _until_ended(works, world)
+    if world is None:
+        _say(output, {"gateway": address}, f"the world at {address} goes on, with the rules that are in force")
+
+
+async def _until_ended(works: Sequence[Coroutine[Any, Any, Any]], world: asyncio.Task[None] | None) -> None:
+    """Does works until a signal comes, or one of them or the world ends; raises what a work has raised."""
+    ended = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, ended.set)
+    tasks = [asyncio.create_task(work) for work in (*works, ended.wait())]
+    try:
+        await asyncio.wait([*tasks, *([world] if world else [])], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        results = await asyncio.gather(*tasks, return_exceptions=True)
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
 
 
 def own_folder(file: Path) -> Path:
@@ -191,9 +197,12 @@ def _begin_again(folder: Path, gateway: str | None) -> None:
 
 @contextlib.asynccontextmanager
 async def _own_world(
-    folder: Path, files: Sequence[Path], settings: Sequence[str], output: Output
+    folder: Path, files: Sequence[Path], options: Sequence[str], output: Output
 ) -> AsyncIterator[tuple[str, asyncio.Task[None]]]:
-    """Runs the world that lies in a folder, or a new one; yields its gateway and the task that ends when it stops."""
+    """Runs the world that lies in a folder, or a new one; yields its gateway and the task that ends when it stops.
+
+    ``options`` are those of the command that it names in the end, to go on with.
+    """
     name = _name_of(files[0])
     known = local_world(folder)
     reading = small_world(name, gateway={"replicas": 0}) if known is None else Reading((), ())
@@ -221,7 +230,7 @@ async def _own_world(
     finally:
         supervisor.stop()
         await running
-        again = shlex.join(["agentworld", "dev", *map(str, files), *(f"--set={one}" for one in settings)])
+        again = shlex.join(["agentworld", "dev", *map(str, files), *options])
         says = f"the world {name} has stopped; go on where it was: {again}\nkeep it running: agentworld up --detach"
         _say(output, {"world": name, "stopped": True}, f"{says} {words_for(folder)}")
 
