@@ -13,7 +13,7 @@ from agentworld_client.system_errors import reason_of, remedy_of
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
-from agentworld_core.planning.node_config import NodeSettings
+from agentworld_core.planning.node_config import SETTINGS_FILE, NodeConfig, NodeSettings
 from agentworld_node.network.port import Peer
 
 log = logging.getLogger(__name__)
@@ -105,6 +105,13 @@ class WatchedFile(Generic[T]):
 
 SettingsFile = WatchedFile[NodeSettings]
 """What the World tells this node, which follows it while it runs."""
+
+
+def settings_of(config: NodeConfig, take: Callable[[NodeSettings], None] | None = None) -> SettingsFile:
+    """Returns the settings of a node, which are read by ``reload``. A node that runs by hand has the defaults."""
+    path = Path(config.peers_file).with_name(SETTINGS_FILE) if config.peers_file else None
+    followed = str(path) if path is not None and path.exists() else ""
+    return SettingsFile(followed, read_settings, initial=NodeSettings(), take=take)
 
 
 def _version_of(path: Path) -> tuple[int, ...]:

@@ -24,7 +24,7 @@ from agentworld_core.errors import AgentWorldError, NotAvailable, WrongWorld
 from agentworld_core.messages import BlockBundle
 from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
 from agentworld_core.peer_scores import PeerScores
-from agentworld_core.planning.node_config import SETTINGS_FILE, LeaseConfig, NodeConfig, NodeSettings, host_port
+from agentworld_core.planning.node_config import LeaseConfig, NodeConfig, NodeSettings, host_port
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.alerts.alerts import Alerts
 from agentworld_node.alerts.delivery import AlertDelivery
@@ -37,7 +37,7 @@ from agentworld_node.consensus.membership import MembershipRole
 from agentworld_node.consensus.progress import Progress
 from agentworld_node.consensus.reconciliation import RevocationComparer
 from agentworld_node.consensus.validator import ValidatorRole
-from agentworld_node.files import SettingsFile, WatchedFile, read_genesis, read_peers, read_settings
+from agentworld_node.files import WatchedFile, read_genesis, read_peers, settings_of
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.saved_pool import MempoolPersistence, PoolFile
 from agentworld_node.hold import HOLD_FILE, HeldTime
@@ -132,12 +132,9 @@ class Node:
         )
         self.ledger.is_replaced_by = self.keyring.is_replaced_by
         self.heads = HeadAnnouncer(ledger=self.ledger, keyring=self.keyring, identity=self.identity)
-        # A node that runs by hand has none.
-        settings = Path(config.peers_file).with_name(SETTINGS_FILE) if config.peers_file else None
-        followed = str(settings) if settings is not None and settings.exists() else ""
-        self.settings_file = SettingsFile(followed, read_settings, initial=NodeSettings(), take=self._take_up)
+        self.settings_file = settings_of(config, self._take_up)
         self.settings_file.reload()
-        self.held = HeldTime(None if settings is None else settings.with_name(HOLD_FILE))
+        self.held = HeldTime(Path(config.peers_file).with_name(HOLD_FILE) if config.peers_file else None)
         self.audit = AuditLog(
             Path(config.data_folder), node_id=config.node_id, genesis_hash=self.ledger.genesis_hash, files=files
         )

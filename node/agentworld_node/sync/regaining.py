@@ -11,10 +11,9 @@ import logging
 from pathlib import Path
 
 from agentworld_client.keys import load
-from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_node.files import read_genesis, read_peers
+from agentworld_node.files import read_genesis, read_peers, settings_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.port import Network
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
@@ -44,7 +43,9 @@ async def regain_snapshot(
     log.warning("%s. Peers are asked for one", lost.message)
     # Without a state it still knows its blocks, and so what to ask for.
     genesis = read_genesis(Path(config.genesis_file))
-    speaks_libp2p = NetworkSpec().speaks_libp2p(genesis.parameters.rules)
+    settings = settings_of(config)
+    settings.reload()
+    speaks_libp2p = settings.content.network.speaks_libp2p(genesis.parameters.rules)
     network = network or TlsNetwork(
         NetworkConfig(seed=load(Path(config.identity_file)).seed), libp2p=lambda: speaks_libp2p
     )

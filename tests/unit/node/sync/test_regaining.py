@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from agentworld_node.ledger.blocks import snapshot_blobs
+from agentworld_node.network.port import Network
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync.regaining import regain_snapshot
 from tests.unit.node.ledger.test_window import is_stored_elsewhere
@@ -55,6 +57,25 @@ async def test_it_goes_on_with_that_of_its_log_or_begins_again_at_a_newer_one(
     await eventually(lambda: late.height == first.height, what="the gateway")
     assert late.node.ledger.chain == first.chain
     assert (late.node.ledger.begun_at > 13) == (grown > 0)
+
+
+@pytest.mark.slow
+async def test_it_speaks_libp2p_as_the_world_says(
+    alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spoken = []
+
+    def network(_config: object, *, libp2p: Callable[[], bool]) -> Network:
+        spoken.append(libp2p())
+        return alone.network("g0")
+
+    monkeypatch.setattr("agentworld_node.sync.regaining.TlsNetwork", network)
+    await alone.nodes["v0"].stop()
+    for says in (True, False):
+        alone.material.write_settings({"network": {"libp2p": says}})
+        with pytest.raises(HistoryMissing):
+            await regain_snapshot(alone.material.config("g0", roles=("gateway",)), lost, patience_seconds=0)
+    assert spoken == [True, False]
 
 
 @pytest.mark.slow
