@@ -3,12 +3,17 @@
 It makes a town of 10,000 people, each with a look and a row, and 100,000 blocks on the disk, starts its validator, and
 looks at random blocks in Chromium. Then 100 and 1,000 people move or speak each second while the page is open, with all
 of them on the map and then so few that they have faces. It takes a quarter of an hour, most of it for the blocks.
+
+Each is measured twice. ``shared``: the validator and the program of the people work on the same cores meanwhile.
+``alone``: as a visitor has it, whose machine does not run the world. The stream's blocks are held back in the page
+while people act, and when all else rests the page gets them, at the pace at which they came.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import dataclasses
 import itertools
 import json
@@ -16,7 +21,7 @@ import random
 import statistics
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +50,8 @@ JOINING = 250
 """So many come in one block: it has fuel for the rules of all."""
 MOMENTS = 20
 SECONDS = 10
+LEAD_SECONDS = 0.5
+"""Until people are on their way."""
 RATES = (100, 1_000)
 ZOOMS = 6
 DICE = random.Random(1)
@@ -71,11 +78,31 @@ SHOW = """(() => {
   const look = () => (location.hash === "#HEIGHT" ? (took = performance.now() - began) : requestAnimationFrame(look));
   look();
 })()"""
-COUNT = """(() => {
-  const mine = (window.frames = []);
-  const count = (now) => mine === frames && mine.push(now) && requestAnimationFrame(count);
-  requestAnimationFrame(count);
-})()"""
+# A frame counts when the map is drawn in it, which begins with this call.
+COUNTING = """window.drawn = [];
+const begin = CanvasRenderingContext2D.prototype.setTransform;
+CanvasRenderingContext2D.prototype.setTransform = function (...how) {
+  if (this.canvas.id === "map") drawn.push(document.timeline.currentTime);
+  begin.apply(this, how);
+};"""
+HOLDING = """window.held = null;
+window.EventSource = class extends EventSource {
+  constructor(address) {
+    super(address);
+    window.hand = (data) => this.dispatchEvent(new MessageEvent("block", { data }));
+    this.addEventListener("block", (event) => {
+      if (!held || !event.isTrusted) return;
+      held.push([performance.now(), event.data]);
+      event.stopImmediatePropagation();
+    });
+  }
+};"""
+HAND_ON = """{
+  const all = held.splice(0);
+  window.due = all.length;
+  for (const [at, data] of all) setTimeout(() => (hand(data), due--), at - all[0][0]);
+  due;
+}"""
 
 
 def walk(agent: Agent) -> ActionEnvelope:
@@ -123,64 +150,91 @@ async def look_back(seen: Page, url: str, blocks: int, moments: int) -> None:
         print(f"a random block: {what} {statistics.median(times):.2f} s, at most {max(times):.2f} s", flush=True)
 
 
-async def look_on(seen: Page, url: str, agents: Sequence[Agent], what: str, rate: int) -> None:
-    """Prints how smooth the page is while so many agents act each second; of these each tenth speaks."""
-    moved = 0
+@contextlib.asynccontextmanager
+async def acting(url: str, agents: Sequence[Agent], rate: int) -> AsyncIterator[list[float]]:
+    """Lets so many agents act each second, of whom each tenth speaks; in the end the list has how many did."""
+    reached: list[float] = []
 
-    async def move() -> None:
-        nonlocal moved
+    async def act() -> None:
+        taken, began = 0, time.monotonic()
         async with GatewayClient(url) as client:
-            while True:
+            while not ended.is_set():
                 due = time.monotonic() + 0.25
-                acting = enumerate(DICE.sample(agents, min(len(agents), rate // 4)))
-                receipts = await submit_all(client, [walk(one) if place % 10 else speak(one) for place, one in acting])
-                moved += sum("error" not in receipt for receipt in receipts)
+                some = enumerate(DICE.sample(agents, min(len(agents), rate // 4)))
+                receipts = await submit_all(client, [walk(one) if place % 10 else speak(one) for place, one in some])
+                taken += sum("error" not in receipt for receipt in receipts)
                 await asyncio.sleep(max(0.0, due - time.monotonic()))
+        reached.append(taken / (time.monotonic() - began))
+
+    ended = asyncio.Event()
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(act())
+        yield reached
+        ended.set()
+
+
+async def frames(seen: Page, seconds: float) -> str:
+    """Returns how smooth the page is in the next seconds."""
 
     async def busy() -> float:
         metrics: list[dict[str, Any]] = (await seen.call("Performance.getMetrics"))["metrics"]
         return next(one["value"] for one in metrics if one["name"] == "TaskDuration")
 
-    moving = asyncio.create_task(move())
-    await seen.click("#live")
-    await seen.shows("header", "Moving")
-    await seen.call("Performance.enable", timeDomain="threadTicks")
-    before, moved, began = await busy(), 0, time.monotonic()
-    await seen.run(COUNT)
-    await asyncio.sleep(SECONDS)
-    times = json.loads(await seen.run("JSON.stringify(frames)"))
-    took, used = time.monotonic() - began, await busy() - before
-    moving.cancel()
+    before = await busy()
+    await seen.run("drawn = []")
+    await asyncio.sleep(seconds)
+    times = json.loads(await seen.run("JSON.stringify(drawn)"))
+    used = await busy() - before
     gaps = sorted(after - at for at, after in itertools.pairwise(times))
-    print(
-        f"{what}: {moved / took:.0f} actions and {len(times) / took:.0f} frames a second, half of them within"
-        f" {statistics.median(gaps):.0f} ms and 95 % within {gaps[len(gaps) * 95 // 100]:.0f} ms;"
-        f" {1000 * used / len(times):.1f} ms of processor time a frame"
+    return (
+        f"{1000 * len(gaps) / sum(gaps):.1f} frames a second, 95 % within {gaps[len(gaps) * 95 // 100]:.0f} ms and all"
+        f" within {gaps[-1]:.0f} ms; {1000 * used / len(times):.1f} ms of processor time a frame"
     )
 
 
-async def look(folder: Path, url: str, agents: Sequence[Agent], blocks: int, moments: int) -> None:
+async def look_on(seen: Page, url: str, agents: Sequence[Agent], *, what: str, rate: int, seconds: float) -> None:
+    """Prints how smooth the page is while so many agents act each second: on shared cores, and alone."""
+    async with acting(url, agents, rate) as reached:
+        await asyncio.sleep(LEAD_SECONDS)
+        smooth = await frames(seen, seconds)
+    print(f"{what}, shared: {reached[0]:.0f} actions and {smooth}", flush=True)
+    await seen.run("held = []")
+    async with acting(url, agents, rate) as reached:
+        await asyncio.sleep(LEAD_SECONDS + seconds)
+    async with GatewayClient(url) as client:  # what is sent before it is in blocks then
+        await submit_all(client, [walk(agents[0])], wait=True)
+    assert await seen.run(HAND_ON), "blocks were held"
+    await asyncio.sleep(LEAD_SECONDS)
+    print(f"{what}, alone: {reached[0]:.0f} actions and {await frames(seen, seconds)}", flush=True)
+    await until(lambda: seen.run("!due"), "the page has the blocks that were held")
+    await seen.run("for (const [, data] of held) hand(data); held = null")
+
+
+async def look(folder: Path, url: str, agents: Sequence[Agent], given: argparse.Namespace) -> None:
     """Opens the page and measures."""
     async with page(folder, Chromium) as seen:
+        await seen.call("Page.addScriptToEvaluateOnNewDocument", source=COUNTING + HOLDING)
+        await seen.call("Performance.enable", timeDomain="threadTicks")
         await seen.open(f"{url}/")
-        await seen.shows("#agents li", agents[0].actor_id)
         await seen.shows("#modules", f"map {len(agents):,} rows")
-        await look_back(seen, url, blocks, moments)
+        await look_back(seen, url, given.blocks, given.moments)
+        await seen.click("#live")
         await seen.click("#columns button", "gold")
         for rate in RATES:
-            await look_on(seen, url, agents, "all on the map", rate)
+            await look_on(seen, url, agents, what="all on the map", rate=rate, seconds=given.seconds)
         for _ in range(ZOOMS):
             await seen.click("#in")
         for rate in RATES:
-            await look_on(seen, url, agents, "with faces", rate)
+            await look_on(seen, url, agents, what="with faces", rate=rate, seconds=given.seconds)
 
 
 def main() -> None:
-    """Prints seven lines."""
+    """Prints eleven lines."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--blocks", type=int, default=100_000)
     parser.add_argument("--agents", type=int, default=10_000)
     parser.add_argument("--moments", type=int, default=MOMENTS)
+    parser.add_argument("--seconds", type=float, default=SECONDS, help="of each count of frames")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -194,7 +248,7 @@ def main() -> None:
         asyncio.run(grow(Path(world.material.config(VALIDATOR).data_folder), world, agents, given.blocks))
         print(f"{given.blocks:,} blocks made in {time.monotonic() - began:.0f} s", flush=True)
         with world:
-            asyncio.run(look(folder, world.urls[0], agents, given.blocks, given.moments))
+            asyncio.run(look(folder, world.urls[0], agents, given))
 
 
 if __name__ == "__main__":

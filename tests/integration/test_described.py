@@ -58,7 +58,9 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         await seen.shows("#details", "The first action makes the first block")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")
-        await seen.shows("#details", "Fish in the harbour.")  # what the world's own rules have comes first
+        await seen.shows("#kind", "harbour.fish harbour.look harbour.sail")
+        offered = "`${kind.options[0].value} ${kind.value}`"
+        assert await seen.run(offered) == "harbour.fish message.send", "nobody has shown yet what a newcomer can do"
         await seen.put("#kind", "harbour.fish")
         await seen.shows("#details", "Fish in the harbour.")
         await seen.shows("#details small", "how many nets the boat casts · a whole number from 1 to 10")

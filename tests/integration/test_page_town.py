@@ -109,18 +109,18 @@ async def test_people_have_looks_and_speak_among_places_now_and_in_the_past(
             assert [word for word in ("dev-town", "alidator", "Proof", "root") if word in first_view] == []
 
             await ada.act("object.create", object_id="ada", data={"color": "lime", "label": "Queen Ada"})
-            await map_has(seen, "Queen Ada", lacks="ada", colour=GREEN)
+            await map_has(seen, "Queen Ada (ada)", lacks="ada", colour=GREEN)
             await ada.act("town.crown")
-            await map_has(seen, "Queen Ada", "Long live the queen", lacks="pond", colour=RED)
+            await map_has(seen, "Queen Ada (ada)", "Long live the queen", lacks="pond", colour=RED)
 
             await seen.put("#height", 4)
-            await map_has(seen, "Queen Ada", "pond", lacks="Long live the queen", colour=GREEN)
+            await map_has(seen, "Queen Ada (ada)", "pond", lacks="Long live the queen", colour=GREEN)
             await seen.click("#when")
             await seen.shows("#details", "Validators aurora-0 wrote it")
             await seen.click("#play")
             await map_has(seen, "Long live the queen", colour=RED)
             await ada.act("agent.leave")
-            await map_has(seen, lacks="Queen Ada")
+            await map_has(seen, lacks="Queen Ada (ada)")
             await seen.shows("#empty", "Nobody is here")
         assert not seen.problems
 
@@ -155,6 +155,53 @@ async def test_the_table_sorts_all_people_and_its_numbers_are_lines(tmp_path: Pa
         await seen.click("#close")
         await seen.click("#modules td button", "153")
         await seen.shows("#details", "last 153 high 153 low 0")
+        assert not seen.problems
+
+
+async def test_among_thousands_the_table_has_its_hundred_rows_for_who_scrolls(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        gateway = (await local.up()).gateway
+        async with connect(gateway, key=keys.generate(), agent="ada") as ada:
+            people = [Agent(ada.agent.signer, world_id="aurora", actor_id=f"p{number:04}") for number in range(1001)]
+            await submit_all(ada.client, [one.act("agent.register", {"position": [0, 0]}) for one in people], wait=True)
+            await seen.open(f"{gateway}/")
+            await seen.shows("#agents-title", "100 of 1,001")
+            await ada.register(1, 1)
+        await seen.shows("#agents li:first-child", "ada")
+        assert await seen.run("agents.children.length") < 50
+        await seen.run("agents.closest('.scroll').scrollTop = 20")
+        await seen.shows("#agents li:last-child", "p0098")
+        assert not seen.problems
+
+
+async def test_on_a_phone_people_have_names_wherever_one_goes_and_a_newcomer_is_offered_what_most_do(
+    tmp_path: Path,
+) -> None:
+    async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
+        gateway = (await local.up()).gateway
+        async with connect(gateway, key=keys.generate(), agent="far") as far:
+            people = [Agent(far.agent.signer, world_id="aurora", actor_id=f"p{number}") for number in range(81)]
+            coming = [
+                one.act("agent.register", {"position": [at % 9 * 7, at // 9 * 7]}) for at, one in enumerate(people)
+            ]
+            await submit_all(
+                far.client, [*coming, *(one.act("town.earn", {"gold": 1}) for one in people[:3])], wait=True
+            )
+            await far.register(1_000_000, 0)
+        await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=760, deviceScaleFactor=2, mobile=True)
+        await seen.open(f"{gateway}/")
+        await seen.shows("#far", "1 far")
+        await seen.run(f"{{ {WRITTEN} }}")
+        await map_has(seen, "p0", "p40", "p80", lacks="far")
+        assert await seen.run("fit.getBoundingClientRect().bottom <= map.getBoundingClientRect().top")
+        await seen.click("#far")
+        await map_has(seen, "far")
+
+        await seen.click("#fit")
+        await seen.click("#act", "Join")
+        await seen.click("#details button", "Join")
+        await seen.shows("#kind", "town.crown town.earn")
+        assert await seen.run("kind.value") == "town.earn"
         assert not seen.problems
 
 

@@ -238,8 +238,16 @@ function actionsOf({ actions, modules }) {
 
 let lastKind = null;
 
-/** Returns the form to act with; the examples are actions that others have taken, and `to` somebody to write to. */
-export function actForm(me, description, to, examples) {
+/** Returns of the actions of a world's own rules one that a newcomer can take, as far as the page can tell. */
+function firstOf(own, taken) {
+  const counts = own.map((one) => taken.filter(({ kind }) => kind === one).length);
+  const most = Math.max(0, ...counts);
+  return most || own.length === 1 ? own[counts.indexOf(most)] : "message.send";
+}
+
+/** Returns the form to act with; `taken` are actions of others, each {kind, payload}, and `to` somebody to write to. */
+export function actForm(me, description, to, taken) {
+  const examples = Object.fromEntries(taken.map(({ kind, payload }) => [kind, payload]));
   const known = { ...EXAMPLES, "message.send": { to, body: "hello" }, ...examples };
   const schemas = actionsOf(description);
   const families = [...schemas.keys()].filter((one) => one.endsWith("*"));
@@ -259,7 +267,7 @@ export function actForm(me, description, to, examples) {
     [inputs, payload] = payloadInputs(schema, known[kind.value]);
     box.replaceChildren(kind.value ? el("p", {}, schema.description ?? "") : labelled("Kind", other), ...inputs);
   };
-  kind.value = options.includes(lastKind) ? lastKind : isUsual(options[0]) ? "message.send" : options[0];
+  kind.value = options.includes(lastKind) ? lastKind : firstOf(options.filter((one) => !isUsual(one)), taken);
   kind.oninput = () => {
     lastKind = kind.value;
     fill();

@@ -47,7 +47,7 @@ export function paintOf(look) {
 }
 
 const sprite = keeping((_, { colour, sign, isPicture, ink }, isThing, size, ground) => {
-  const canvas = Object.assign(document.createElement("canvas"), { width: size, height: size });
+  const canvas = new OffscreenCanvas(size, size);
   const pen = canvas.getContext("2d");
   const [half, edge] = [size / 2, size / 14];
   if (!isThing || !isPicture) {
@@ -61,7 +61,7 @@ const sprite = keeping((_, { colour, sign, isPicture, ink }, isThing, size, grou
   pen.font = isPicture ? `${high}px ${EMOJI}` : `600 ${high}px ${FONT}`;
   Object.assign(pen, { textAlign: "center", fillStyle: isPicture ? colour : ink });
   pen.fillText(sign, half, half + high * 0.36);
-  return canvas;
+  return canvas.transferToImageBitmap(); // a canvas would be copied each time it is drawn
 });
 
 /** Returns the picture of a look, so many pixels wide, with an edge in the colour of the ground. */

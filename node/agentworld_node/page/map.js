@@ -1,5 +1,6 @@
 // The map: areas, things and people with their looks, and what they say. Thousands are dots of their colours.
 
+import { extentOf } from "./extent.js";
 import { FONT, paintOf, pictureOf } from "./looks.js";
 import { number } from "./world.js";
 
@@ -14,12 +15,14 @@ export class WorldMap {
     this.canvas = canvas;
     this.pen = canvas.getContext("2d", { alpha: false }); // much less work without a graphics card
     this.shown = { scene: null, marked: [], tracks: [] };
-    this.dots = new Map(); // by agent or key: {look, goal, x, y}, on its way to the goal, and where it is on the canvas
+    this.dots = new Map(); // by agent
+    this.things = new Map(); // the same by key
     this.turn = 0;
     this.speaking = new Set(); // who has a bubble keeps it, so that it can be read
     this.centre = [0, 0];
     this.scale = 0; // pixels for one step; 0 is to be chosen
     this.fitted = true;
+    this.isWhole = false; // with those who are far from the others
     this.frame = 0;
     this.before = 0;
     this.#listen(clicked);
@@ -46,30 +49,22 @@ export class WorldMap {
   /** Shows a scene, with marked agents and the ways that some have gone. */
   show(scene, marked, tracks) {
     const { dots } = this;
-    const turn = ++this.turn;
-    const box = (this.box = Float64Array.of(Infinity, -Infinity, Infinity, -Infinity));
-    const put = (key, look, goal) => {
-      let dot = dots.get(key);
-      if (!dot) dots.set(key, (dot = { x: goal[0], y: goal[1], dx: 0, dy: 0, left: 0, top: 0, seat: 0, look: null }));
-      if (dot.look !== look) dot.pixel = paintOf(look).pixel;
-      dot.look = look;
-      dot.goal = goal;
-      dot.turn = turn;
-      for (let side = 0; side < 2; side++) {
-        const half = look.size ? look.size[side] / 2 : 0;
-        box[2 * side] = Math.min(box[2 * side], goal[side] - half);
-        box[2 * side + 1] = Math.max(box[2 * side + 1], goal[side] + half);
-      }
-      return dot;
-    };
-    const things = scene.places().map((look) => put(look.key, look, look.position));
+    this.turn++;
+    // Of thousands, few have changed since the last time.
+    for (const id of scene === this.shown.scene ? scene.stirred : [...dots.keys(), ...scene.agents.keys()])
+      if (scene.agents.has(id)) dots.set(id, dotOf(dots.get(id), scene.lookOf(id), scene.agents.get(id)));
+      else dots.delete(id);
+    scene.stirred.clear();
+    const placed = (look) => [look.key, dotOf(this.things.get(look.key), look, look.position)];
+    this.things = new Map(scene.places().map(placed));
+    const things = [...this.things.values()];
     const area = ({ look }) => look.size[0] * look.size[1];
     this.areas = things.filter(({ look }) => look.size).sort((a, b) => area(b) - area(a)).slice(0, AREAS);
-    this.points = things.filter(({ look }) => !look.size);
-    scene.agents.forEach((place, id) => this.points.push(put(id, scene.lookOf(id), place)));
-    if (dots.size > things.length + scene.agents.size) dots.forEach((dot, key) => dot.turn < turn && dots.delete(key));
+    this.points = things.filter(({ look }) => !look.size).concat([...dots.values()]);
     const chosen = marked[0] !== this.shown.marked[0] && dots.get(marked[0]);
     if (chosen && !this.fitted && !this.seen?.includes(chosen)) this.centre = [...chosen.goal];
+    const isWanted = ({ look }) => this.isWhole || (!look.key && marked.includes(look.id));
+    ({ box: this.box, far: this.far } = extentOf(this.areas.concat(this.points), isWanted));
     this.shown = { scene, marked, tracks };
     this.wake();
   }
@@ -84,10 +79,9 @@ export class WorldMap {
     this.wake();
   }
 
-  fit() {
-    this.fitted = true;
-    this.scale = 0;
-    this.wake();
+  fit(isWhole) {
+    Object.assign(this, { fitted: true, scale: 0, isWhole });
+    if (this.shown.scene) this.show(this.shown.scene, this.shown.marked, this.shown.tracks);
   }
 
   #listen(clicked) {
@@ -186,7 +180,9 @@ export class WorldMap {
     }
     // What is said lies above all else, but names make room for it.
     const bubbles = this.#bubbles(labels, special, width, height);
-    const named = radius < NAMED ? [] : seen.filter((dot) => !special.includes(dot));
+    // A name may cover a thing that has none.
+    const isNamed = (dot) => !special.includes(dot) && (dot.look.label || !dot.look.key);
+    const named = radius < NAMED ? [] : seen.filter(isNamed);
     for (const { left, top } of [...special, ...named]) labels.keepFree(left, top, radius - 2);
     for (const dot of special) labels.write(dot, LARGEST + 3, `600 12px ${FONT}`, "mark", true);
     for (const dot of named.filter(({ look }) => look.label))
@@ -222,8 +218,9 @@ export class WorldMap {
       crowds.set(place, seat + 1);
       if (dot.seat !== seat) [dot.seat, moving] = [seat, true];
     }
-    // The more are seen, the smaller each is; but not by each who comes or goes.
-    const room = Math.min(LARGEST, Math.max(1.6, Math.sqrt((width * height) / (seen.length + 1)) / 6));
+    // The more are seen, the smaller each is; but not by each who comes or goes. Few stand closer, to have names.
+    const apart = Math.min(6, 3.5 + seen.length / 120);
+    const room = Math.min(LARGEST, Math.max(1.6, Math.sqrt((width * height) / (seen.length + 1)) / apart));
     if (Math.abs(room - radius) > room / 8) [this.radius, moving] = [room, true];
     if (moving) this.wake();
     return seen;
@@ -333,6 +330,15 @@ export class WorldMap {
   }
 }
 
+/** Returns a dot, or a new one, with a look and a goal: `x` and `y` are on its way, `left` and `top` on the canvas. */
+function dotOf(dot, look, goal) {
+  dot ??= { x: goal[0], y: goal[1], dx: 0, dy: 0, left: 0, top: 0, seat: 0, look: null, goal, pixel: 0 };
+  if (dot.look !== look) dot.pixel = paintOf(look).pixel;
+  dot.look = look;
+  dot.goal = goal;
+  return dot;
+}
+
 /** Returns a text as the few lines of a bubble. */
 function wrapped(pen, text) {
   const lines = [""];
@@ -372,6 +378,7 @@ class Labels {
     const corners = [[x - wide / 2, below], [x + gap + 2, y - 6], [x - gap - 2 - wide, y - 6], [x - wide / 2, above]];
     const [left, top] = this.take(corners, wide, 12) ?? (always ? corners[0] : []);
     if (left === undefined) return;
+    if (always) this.taken.push([left, top, wide, 12]);
     Object.assign(pen, { lineWidth: 3, lineJoin: "round", globalAlpha: 0.7 }).strokeText(label, left, top + 10);
     Object.assign(pen, { globalAlpha: 1 }).fillText(label, left, top + 10);
   }

@@ -146,13 +146,14 @@ export function showActivity(buckets, from, to, last) {
   const pen = canvas.getContext("2d");
   pen.scale(ratio, ratio);
   const style = getComputedStyle(document.documentElement);
+  const [soft, bad] = ["--soft", "--bad"].map((name) => style.getPropertyValue(name));
   const most = buckets.map(({ actions }) => actions).sort((a, b) => a - b)[Math.floor(buckets.length * 0.97)] || 1;
   const wide = (((buckets[1]?.height ?? last) - (buckets[0]?.height ?? 0)) / Math.max(1, last)) * width;
   for (const bucket of buckets) {
     pen.globalAlpha = bucket.height >= from && bucket.height <= to ? 1 : 0.4;
-    for (const [colour, count] of [["--soft", bucket.actions], ["--bad", bucket.refusals]]) {
+    for (const [colour, count] of [[soft, bucket.actions], [bad, bucket.refusals]]) {
       const size = count && Math.max(2, Math.min(1, count / most) * 19);
-      pen.fillStyle = style.getPropertyValue(colour);
+      pen.fillStyle = colour;
       pen.fillRect(((bucket.height - 1) / last) * width, 20 - size, Math.min(4, Math.max(1, wide - 1)), size);
     }
   }

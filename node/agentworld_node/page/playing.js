@@ -27,14 +27,13 @@ export function showActing(choose) {
     return show("Join this world", ...joinForms(me, map.centre.map(Math.round), (says) => (notify(says), again())));
   }
   const taken = live.rows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
-  const examples = Object.fromEntries(taken.map(({ payload }) => [payload.kind, payload.payload]));
   const someone = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
   const add = el("button", { onclick: () => again({ joining: true }) }, "Add a person");
   const leaving = el("button", { onclick: leave, hidden: !described.actions["agent.leave"] }, "Leave");
   who.onchange = () => again(me.be(me.people.find(({ id }) => id === who.value)));
   const people = el("div", { className: "who pair" }, who, add, leaving);
   const about = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
-  show(me.id, people, mail, actForm(me, described, someone, examples), about);
+  show(me.id, people, mail, actForm(me, described, someone, taken.map(({ payload }) => payload)), about);
   readMail(me.person);
 }
 

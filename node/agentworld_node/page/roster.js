@@ -7,19 +7,31 @@ import { later } from "./view.js";
 import { isNumber, number, words } from "./world.js";
 
 const SHOWN = 100;
+const [THOUSANDS, ROW_HEIGHT] = [1000, 24];
 const hovers = matchMedia("(hover: hover)");
 let order = { by: "name", isDescending: false };
 let drawn = [];
 
+// Among thousands a hundred rows cost the map ten frames each time. So they are made for who scrolls.
+const box = $("agents").closest(".scroll");
+let inSight = SHOWN;
+function measure() {
+  const before = inSight;
+  inSight = box.scrollTop ? SHOWN : Math.min(SHOWN, Math.ceil(box.clientHeight / ROW_HEIGHT) + 2);
+  if (inSight > before) later();
+}
+box.onscroll = measure;
+new ResizeObserver(measure).observe(box);
+
 /** Makes a row have a button for each cell {id, text, click, title, isNumber}; they stay, and with them the focus. */
 function fill(row, cells, role = "cell") {
   const make = () => el("div", { role }, el("button", { className: "plain" }));
-  sync(row, cells, ({ id }) => id, make, (box, { text, click, title = text, isNumber = false, sorted = null }) => {
-    const button = box.lastChild;
+  sync(row, cells, ({ id }) => id, make, (cell, { text, click, title = text, isNumber = false, sorted = null }) => {
+    const button = cell.lastChild;
     if (button.textContent !== text) button.textContent = text;
     Object.assign(button, { title, onclick: click, hidden: !text });
-    box.classList.toggle("number", isNumber);
-    box.ariaSort = sorted;
+    cell.classList.toggle("number", isNumber);
+    cell.ariaSort = sorted;
   });
 }
 
@@ -27,25 +39,27 @@ function fill(row, cells, role = "cell") {
 export function showPeople(scene, chosen, choose) {
   const [text, list, all] = [$("find").value.trim().toLowerCase(), $("agents"), recentCensus(scene)];
   if (all.height !== scene.height) later();
-  const asked = [scene, text, order, all, chosen];
+  const most = all.names.length > THOUSANDS ? inSight : SHOWN;
+  const asked = [scene, text, order, most, all, chosen];
   if (asked.every((one, place) => one === drawn[place])) return;
   // Rows do not change their places below a pointer.
-  const isHeld = hovers.matches && list.matches(":hover") && asked.slice(0, 3).every((one, at) => one === drawn[at]);
-  drawn = isHeld ? asked.slice(0, 3) : asked;
+  const isHeld = hovers.matches && list.matches(":hover") && asked.slice(0, 4).every((one, at) => one === drawn[at]);
+  drawn = isHeld ? asked.slice(0, 4) : asked;
   const [{ names }, isTown] = [all, document.body.classList.contains("town")];
   const columns = all.columns.filter(({ id }) => isTown || id !== "near");
-  const found = [...names.keys()].filter((place) => names[place].toLowerCase().includes(text));
-  const sorted = () => inOrder(found, columns.find(({ id }) => id === order.by)?.values ?? names, order.isDescending);
+  const found = [...names.keys()].filter((place) => !text || names[place].toLowerCase().includes(text));
+  const values = columns.find(({ id }) => id === order.by)?.values ?? names;
   const held = () => [...list.children].map(({ key }) => names.indexOf(key)).filter((place) => place >= 0);
-  const shown = isHeld && list.firstChild ? held() : sorted().slice(0, SHOWN);
-  const count = `${shown.length < names.length ? `${shown.length} of ` : ""}${number(names.length)}`;
+  const shown = isHeld && list.firstChild ? held() : inOrder(found, values, order.isDescending, most);
+  const listed = Math.min(SHOWN, found.length);
+  const count = `${listed < names.length ? `${listed} of ` : ""}${number(names.length)}`;
   const title = (document.querySelector("nav [data-tab=agents]").textContent = isTown ? "People" : "Agents");
   $("agents-title").replaceChildren(`${title} `, el("span", { textContent: count }));
 
   fill($("columns"), [{ id: "name", name: "name" }, ...columns].map(({ id, name, figures }) => {
     const click = () => {
       order = { by: id, isDescending: order.by === id ? !order.isDescending : Boolean(figures) };
-      list.closest(".scroll").scrollTop = 0;
+      box.scrollTop = 0;
       showPeople(scene, chosen, choose);
     };
     const title = `Sort by ${id === "near" ? `how many others are at most ${NEAR} away` : id}`;

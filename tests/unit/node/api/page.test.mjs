@@ -249,8 +249,28 @@ assert.equal(village.lookOf("bob").label, "bob");
 assert.deepEqual([village.lookOf("eve").color, village.lookOf("eve").label], [undefined, ""]);
 assert.deepEqual(village.places().map(({ key, size }) => [key, size]), [["row/town/map/wood/1", [2, 3]], ["object/lamp", null]]);
 
+// Nobody passes for another, however a name is written; rules may call people as they like.
+const called = (label, ...more) =>
+  new Scene(1, [person("eve", [0, 0]), { key: "object/eve", value: { owner: "eve", data: { label } } }, ...more]).lookOf("eve").label;
+assert.deepEqual(["bob", "b\u043eb", "\u202ebob", "Eve", ""].map((label) => called(label)), ["bob (eve)", "b\u043eb (eve)", "bob (eve)", "Eve", ""]);
+assert.equal(called("bob", { key: "row/town/map/eve", value: { label: "Mayor" } }), "Mayor");
+
+// The map is fitted to where most are, whatever one of them does.
+const { extentOf } = await read("extent");
+const dot = (goal, look = {}) => ({ goal, look });
+const fitted = (all, wanted = () => false) => (({ box, far }) => [...box, far])(extentOf(all, wanted));
+const folk = [dot([0, 0]), dot([10, 30]), dot([20, 10]), dot([40, 20])];
+assert.deepEqual(fitted(folk), [0, 40, 0, 30, 0]);
+assert.deepEqual(fitted([...folk, dot([1e6, 0])]), [0, 40, 0, 30, 1]);
+assert.deepEqual(fitted([...folk, dot([1e6, 0])], () => true), [0, 1e6, 0, 30, 1]);
+assert.deepEqual(fitted([...folk, ...Array(9).fill(dot([0, -1e6], { key: "object/a" }))]), [0, 40, 0, 30, 9]);
+assert.deepEqual(fitted([...folk, dot([0, 0], { key: "object/a", size: [2, 1e6] })]), [0, 40, 0, 30, 1]);
+assert.deepEqual(fitted([...folk, dot([0, 0], { key: "row/a/map/land", size: [900, 2] })]), [-450, 450, -1, 30, 0]);
+assert.deepEqual(fitted([dot([0, 0]), dot([1e6, 0])]), [0, 1e6, 0, 0, 0]);
+assert.deepEqual(fitted([]), [Infinity, -Infinity, Infinity, -Infinity, 0]);
+
 // The columns are all that is kept by the names of people, in rows or in the state, and how many are near.
-const { census, inOrder } = await read("people");
+const { census, inOrder, recentCensus } = await read("people");
 const { columns } = census(village);
 assert.deepEqual(columns.map(({ id, values }) => [id, ...values]), [
   ["lake boats", undefined, 3, undefined],
@@ -263,6 +283,19 @@ assert.deepEqual(columns.map(({ id, values }) => [id, ...values]), [
 ]);
 assert.equal(columns[2].figures.sum, 2n ** 60n + 1n);
 assert.deepEqual([true, false].map((way) => inOrder([0, 1, 2], [undefined, 9, 10], way)), [[2, 1, 0], [1, 2, 0]]);
+
+const mixed = Array.from({ length: 500 }, (_, place) => (place * 37) % 101);
+assert.deepEqual(inOrder([...mixed.keys()], mixed, true, 7), inOrder([...mixed.keys()], mixed, true).slice(0, 7));
+
+// Thousands are counted anew with breaks, to the same end; and the map learns who has moved, come or gone.
+const city = new Scene(1, Array.from({ length: 3000 }, (_, n) => person(`p${n}`, [n % 97, n % 89])));
+recentCensus(city).at = -Infinity;
+city.stirred.clear();
+city.add(block(2, [], [event("agent.moved", { agent_id: "p1", to: [500, 0] }, ""), event("agent.left", { agent_id: "p2" }, ""),
+  event("agent.registered", { agent_id: "new", position: [0, 0] }, "")]));
+assert.deepEqual([...city.stirred], ["p1", "p2", "new"]);
+while (recentCensus(city).height < 2) await new Promise(setImmediate);
+assert.deepEqual(recentCensus(city).columns, census(city).columns);
 
 // What is said stays for some seconds of the world. Who leaves is gone, and a table that was not read stays so.
 const spoke = (payload) => event("module.emitted", { module_id: "town", kind: "town.said", payload }, "s");
