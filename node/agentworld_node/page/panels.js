@@ -4,9 +4,11 @@ import { changesIn, compared } from "./changes.js";
 import { $, clock, current, el, moment, sync } from "./dom.js";
 import { showOutcome } from "./outcome.js";
 import { sized, tables } from "./tables.js";
+import { later } from "./view.js";
 import { concerns, isNumber, number, stateOf, switchOf, told, words } from "./world.js";
 
 const [EVENTS, FEW_EVENTS] = [100, 25]; // the second among thousands, whose rows are all new each time
+const FEW_EVENTS_MS = 1000; // these stay so long: to make them costs the map a frame
 const CHANGES = 300;
 const [LINES, MORE_LINES] = [12, 48]; // the second where there is no map
 const NOTHING = {};
@@ -26,12 +28,14 @@ export function showEvents(scene, chosen, choose, isLive) {
   for (let i = scene.rows.length - 1; i >= 0 && shown.length < most; i--)
     if (wanted(scene.rows[i])) shown.push(scene.rows[i]);
   const asked = [isLive, $("moves").checked, $("governance").checked, text, chosen.agent].join();
+  const isFresh = list.asked === asked && list.chosen === chosen && performance.now() - list.at < FEW_EVENTS_MS;
+  if (most === FEW_EVENTS && isFresh && list.firstChild.key !== (shown[0] ?? NOTHING)) return later();
   const read = hovers.matches ? ":hover, :focus-within" : ":focus-within";
   const held = isLive && list.asked === asked && list.firstChild.key !== NOTHING && list.matches(read);
   const place = held ? shown.indexOf(list.firstChild.key) : 0;
   const says = place ? `${place < 0 ? "many" : place} new` : chosen.agent ? `of ${chosen.agent}` : "";
   $("events-title").replaceChildren("Events ", el("span", { textContent: says }));
-  list.asked = asked;
+  Object.assign(list, { asked, chosen, at: performance.now() });
   const items = held ? [...list.children].map((item) => item.key) : shown.length ? shown : [NOTHING];
   sync(list, items, (row) => row, (row) => {
     if (row === NOTHING) return el("li", { className: "message" }, "Nothing like this in these blocks.");
