@@ -58,7 +58,7 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         await seen.shows("#details", "The first action makes the first block")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")
-        await seen.shows("#kind", "harbour.fish harbour.look harbour.sail")
+        await seen.shows("#details button", "Sign and send")
         offered = "`${kind.options[0].value} ${kind.value}`"
         assert await seen.run(offered) == "harbour.fish message.send", "nobody has shown yet what a newcomer can do"
         await seen.put("#kind", "harbour.fish")
