@@ -44,6 +44,7 @@ METRICS: dict[str, tuple[str, str]] = {
         "Counters of the network, by name; of the messages published, those published_directly needed no gossip",
     ),
     "agentworld_network_height": ("gauge", "Highest decided height heard of"),
+    "agentworld_spare_votes": ("gauge", "Weight of the members in step, of all parties, less the quorum"),
     "agentworld_stalled": ("gauge", "1 while a block is due and none was committed for 10 s, or the node has failed"),
     "agentworld_storage_full": ("gauge", "1 while the data folder is full"),
     "agentworld_storage_used_ratio": ("gauge", "How full the disk with the data folder is, from 0 to 1"),

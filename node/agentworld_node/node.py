@@ -344,6 +344,7 @@ class Node:
             ledger=self.ledger,
             progress=self.progress,
             revocation_comparer=self.revocation_comparer,
+            voters=self.voters,
             settings=settings,
         )
         delivery = AlertDelivery(
@@ -473,6 +474,12 @@ class Node:
         if self.revocations_synced.is_set() or self.config.only_observes:
             return self.sync.behind() or self.history.missing()
         return "it has not compared its revocations with a quorum of the members yet"
+
+    def voters(self) -> list[str]:
+        """Returns the members that can be counted on to vote as this node sees it, with itself if it is one."""
+        own, height = self.config.node_id, self.ledger.chain.next_height
+        votes = self.keyring.signer_at(height) is not None and not self.ledger.full and self.sync.behind() is None
+        return [own] * votes + [member.node_id for member in self.sync.presence.members(but=own) if member.in_step]
 
     def failure(self) -> str | None:
         """Returns why only a restart helps, None while the node can make progress."""

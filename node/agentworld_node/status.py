@@ -13,6 +13,7 @@ from agentworld_core.consensus.equivocation import offender_of, place_of
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.consensus.status import HeightView, verdict
 from agentworld_core.ledger.chain import ScheduledDirectory
+from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
 from agentworld_core.world.state import RULES
 from agentworld_node.node import Node
@@ -104,6 +105,7 @@ class StatusReporter:
             "head": {"height": node.ledger.height, "since_ms": node.progress.since_commit_ms()},
             "pool": {"actions": len(node.mempool)},
             "lease": None,
+            "leaseless": snapshot.leaseless,
         }
         if snapshot.lease is not None:
             lease = snapshot.lease
@@ -204,6 +206,11 @@ def _vote_document(vote: Vote | None) -> dict[str, Any] | None:
 # The gauges of a node: where each is read from when the metrics page is asked for.
 
 
+def _spare_votes(node: Node) -> int:
+    directory, voters = node.ledger.directory_at(node.ledger.height + 1), node.voters()
+    return sum(member.weight for member in directory.members if member.member_id in voters) - quorum_weight(directory)
+
+
 def register_gauges(node: Node) -> None:
     """Registers the gauges of everything that a node is made of."""
     ledger, gauge = node.ledger, node.metrics.gauge
@@ -225,6 +232,7 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
     gauge("agentworld_bucket_height", lambda: node.bucket.height)
+    gauge("agentworld_spare_votes", lambda: _spare_votes(node))
     gauge("agentworld_stalled", lambda: int(node.progress.verdict().stalled))
     node.metrics.table("agentworld_network_total", "name", node.network.counters)
     if node.alerts is not None:

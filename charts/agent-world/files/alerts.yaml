@@ -55,7 +55,8 @@ groups:
           summary: A validator of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} votes twice, or another node has its key.
           description: >-
             `agentworld evidence list`, run in the pod of a validator, names the culprit. Revoke its key (spec.revoked of
-            its MembershipKey) and find out who else holds it.
+            its MembershipKey) and find out who else holds it. If another party runs it, tell that party, or propose to
+            put it out: `agentworld governance prepare remove`.
 
       - alert: RevocationUnconfirmed
         expr: >-

@@ -20,9 +20,9 @@ from typing import Annotated, Any
 
 from agentworld_core.codec import I64, U64, Id, items_up_to, message
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField, NotFound, StateMismatch, WrongWorld
+from agentworld_core.errors import InvalidField, NotFound, StateMismatch, Unsupported, WrongWorld
 from agentworld_core.membership.directory import check_threshold, find_member
-from agentworld_core.messages import Directory, KeySignature
+from agentworld_core.messages import Directory, KeySignature, Parameters
 
 PATIENCE = 4
 """Limit for the duration of a record, in durations of this node."""
@@ -238,6 +238,12 @@ class Readiness:
 
     reason: str | None  #: why it could not write; null: it could
     height: U64  #: newest block that it has
+
+
+def check_has_lease(parameters: Parameters) -> None:
+    """Raises Unsupported for a world without a writer."""
+    if parameters.leaseless:
+        raise Unsupported("this world has no writer lease to hand over: its validators propose in turn")
 
 
 def check_transfer(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 
 from agentworld_client.clock import unix_ms
@@ -13,6 +13,7 @@ from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
+from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
 from agentworld_node.consensus.progress import Progress
 from agentworld_node.consensus.reconciliation import RevocationComparer
 from agentworld_node.files import SettingsFile
@@ -20,7 +21,10 @@ from agentworld_node.ledger.ledger import Ledger
 
 MINUTE_MS = 60_000
 GRACE_MS = 10_000
+AT_RISK_SECONDS = 120
+"""So long the quorum of a shared world is at risk before that is news: a party may be replacing a validator."""
 _COMPARISON, _SILENT, _OVERDUE = "reconcile_", "reconcile_silent", "reconcile_overdue"
+_QUORUM = "quorum_at_risk"
 
 
 @dataclass(kw_only=True, eq=False)
@@ -32,6 +36,9 @@ class FaultFinder:
     progress: Progress
     revocation_comparer: RevocationComparer
     settings: SettingsFile
+    voters: Callable[[], Sequence[str]]
+    """Returns the members that can be counted on to vote."""
+    _at_risk_since: float | None = None
     _waiting: tuple[int, float] = (0, 0)
     """The interval at which this node waits for comparisons, 0 while it speaks for itself alone, and since when."""
 
@@ -45,10 +52,11 @@ class FaultFinder:
             says = "the data folder is full, so this node writes no blocks; free space or enlarge the volume"
             found.append(self._lasting(self.node_id, "disk_full", CRITICAL, says))
         self.revocation_comparer.has_told = any(code.startswith(_COMPARISON) for _, code in told)
+        at_risk = list(self._quorum_at_risk(told))
         if self.revocation_comparer.speaks_for_world():
-            return [*found, *self._double_votes(), *self._about_world(spec, told)]
+            return [*found, *self._double_votes(), *at_risk, *self._about_world(spec, told)]
         self._waiting = (0, 0)
-        unfinished = self._about_world(spec, told) if told else ()
+        unfinished = (*at_risk, *self._about_world(spec, told)) if told else ()
         return [*found, *(dataclasses.replace(item, quiet=True) for item in unfinished)]
 
     def _about_world(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
@@ -79,14 +87,43 @@ class FaultFinder:
             for item in report.members
             if item.state == "silent" and (item.since_ms < report.compared_ms or (item.node_id, _SILENT) in told)
         }
-        yield from comparison_findings(
+        other_party = self.revocation_comparer.other_party
+        compared = comparison_findings(
             self.node_id,
             report.compared_ms,
             spec.alerts,
             rejected=report.named("rejected"),
             diverged=report.named("diverged"),
-            silent=sorted(silent.difference(self.settings.content.suspended)),
+            # The absence of another party matters here only for what it does to the quorum.
+            silent=[
+                name for name in sorted(silent.difference(self.settings.content.suspended)) if not other_party(name)
+            ],
         )
+        for found in compared:
+            party = other_party(found.node_id)
+            yield dataclasses.replace(found, message=f"{found.message}; tell party {party}") if party else found
+
+    def _quorum_at_risk(self, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
+        """Yields that validators of a shared world are away, when the quorum is lost or would be with one more."""
+        directory, now = self.ledger.directory_at(self.ledger.height + 1), asyncio.get_running_loop().time()
+        if not is_shared(directory):
+            return
+        voters, needed = self.voters(), quorum_weight(directory)
+        weights = [member.weight for member in directory.members if member.member_id in voters]
+        away = [member.member_id for member in directory.members if member.member_id not in voters]
+        if not away or sum(weights) - max(weights, default=0) >= needed:
+            self._at_risk_since = None
+            return
+        self._at_risk_since = now if self._at_risk_since is None else self._at_risk_since
+        if now - self._at_risk_since >= AT_RISK_SECONDS or (directory.world_id, _QUORUM) in told:
+            is_lost = sum(weights) < needed
+            whose = [self.revocation_comparer.other_party(name) for name in away]
+            steps = dict.fromkeys(f"tell party {p}" if p else f"see to {n}" for n, p in zip(away, whose, strict=True))
+            says = "no block can be decided" if is_lost else "the world may stop with the next validator that fails"
+            votes = f"{sum(weights)} votes are in step and {needed} are needed, without {', '.join(away)}"
+            yield self._lasting(
+                directory.world_id, _QUORUM, CRITICAL if is_lost else WARN, f"{says}: {votes}; {', '.join(steps)}"
+            )
 
     def _lasting(self, about: str, code: str, severity: str, message: str) -> Finding:
         """Returns a finding about a state, which counts as found again each minute."""
@@ -97,6 +134,9 @@ class FaultFinder:
         offenders = dict.fromkeys(offender_of(item) for _, item in self.ledger.evidence.items())
         for name in offenders:
             says = f"{name} has signed two different votes; its key may be stolen, or run twice: agentworld evidence"
+            party = self.revocation_comparer.other_party(name)
+            if party and find_member(self.ledger.chain.directories[-1].directory, name):
+                says += f". Tell party {party}; to put it out: agentworld governance prepare remove {name}"
             yield Finding(node_id=name, code="double_vote", severity=CRITICAL, message=says, found_ms=0)
 
 

@@ -13,7 +13,7 @@ from rich.markup import escape
 from agentworld_client.clock import unix_ms
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.consensus.status import IDLE
-from agentworld_core.ordering.lease import WriterTransfer
+from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
 from agentworld_core.signing import add_signature
 from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, Node, command, command_group
 from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers
@@ -65,7 +65,8 @@ def _facts(found: Mapping[str, Any]) -> list[tuple[str, object]]:
         ("head", f"{head['height']}, committed {since}" if head["height"] else "none yet")
     ]
     facts.append(("waiting actions", found["pool"]["actions"]))
-    facts.append(("writer lease", _lease(found["lease"])))
+    in_turn = "none: the validators propose in turn"
+    facts.append(("writer lease", in_turn if found.get("leaseless") else _lease(found["lease"])))
     if found["height"] is None or found["verdict"]["state"] == IDLE:  # nobody is to vote yet
         return facts
     round_, quorum = found["round"], found["quorum"]
@@ -143,6 +144,7 @@ async def transfer(
     It is refused when the validator is no member, not in touch with the writer, not ready, or behind.
     """
     async with GatewayClient(gateway, patience=0) as client:
+        check_has_lease((await client.genesis()).parameters)
         directory, before = await client.directory(), await client.writer()
         if before["holder_id"] == to:
             says = f"{to} writes, term {before['term']}, as before"

@@ -24,7 +24,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.membership.audit import COMPARISON
 from agentworld_core.membership.checkpoints import Checkpoints, RevocationCheckpoint, check_checkpoint
-from agentworld_core.membership.directory import find_member, quorum_weight
+from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
+from agentworld_core.membership.parties import party_named
 from agentworld_core.messages import Directory, Member, Revocation
 from agentworld_core.signing import sign
 from agentworld_node.async_tools import Spawner, rest
@@ -167,13 +168,22 @@ class RevocationComparer:
         return self.revocations_synced.is_set() and (self.lease is None or self.lease.is_held or self.has_told)
 
     def speaks_for_world(self) -> bool:
-        """True for one node: the holder of the reconcile lease, else the first of the members that are in touch."""
-        own, members = self.keyring.node_id, self._latest().members
+        """True for one node: the holder of the reconcile lease, else the first of the members that are in touch.
+
+        In a shared world it is one of each party, since each has sinks of its own.
+        """
+        own = self.keyring.node_id
+        members = [member for member in self._latest().members if not self.other_party(member.member_id)]
         holder = None if self.lease is None else self.lease.view[1]
         if holder is not None:
             return holder == own
         near = [member.member_id for member in members if member.peer_id in self._connected or member.member_id == own]
         return own in near and own == min(near)
+
+    def other_party(self, member_id: str) -> str:
+        """Returns the party that runs a validator; empty for this node's own, and in a world that is not shared."""
+        party = party_named(member_id) if is_shared(self._latest()) else ""
+        return "" if party == party_named(self.keyring.node_id) else party
 
     # 1. Before this node votes
 

@@ -26,7 +26,14 @@ from agentworld_core.errors import AgentWorldError, Busy, NotAvailable, StateMis
 from agentworld_core.ids import protocol
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
-from agentworld_core.ordering.lease import Readiness, Writer, WriterTransfer, check_term, check_transfer
+from agentworld_core.ordering.lease import (
+    Readiness,
+    Writer,
+    WriterTransfer,
+    check_has_lease,
+    check_term,
+    check_transfer,
+)
 from agentworld_node.lease.loop import LeaseLoop
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.port import Network
@@ -220,6 +227,7 @@ class Handover:
     # Checks and places
 
     def _check(self, request: WriterTransfer) -> None:
+        check_has_lease(self.ledger.genesis.parameters)
         revoked = self.keyring.revocations.key_ids
         check_transfer(request, self._directory(), revoked_key_ids=revoked, now_ms=unix_ms())
 

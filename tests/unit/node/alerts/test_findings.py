@@ -15,6 +15,7 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_node.alerts.findings import FaultFinder
 from agentworld_node.alerts.queue import Counters
 from tests.unit.core.consensus.test_evidence import proof
+from tests.unit.core.membership.worlds import first_directory
 from tests.unit.node.material import Material, registrations, revocation, settings_of
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
 
@@ -148,15 +149,22 @@ class Parts:
         self.spec = RevocationSpec(**settings)
         self.speaks, self.clock = True, 0.0
         self.ledger = SimpleNamespace(
-            full=False, evidence={}, genesis=SimpleNamespace(world_id="aurora"), revocations=None
+            full=False,
+            evidence={},
+            genesis=SimpleNamespace(world_id="aurora"),
+            height=0,
+            directory_at=lambda _height: first_directory({"v0": 1}),
         )
         self.comparer = SimpleNamespace(
-            speaks_for_world=lambda: self.speaks, report=Reconciliation(), reported_at=float("-inf")
+            speaks_for_world=lambda: self.speaks,
+            other_party=lambda _name: "",
+            report=Reconciliation(),
+            reported_at=float("-inf"),
         )
         self.stalled = False
         progress = SimpleNamespace(verdict=lambda: SimpleNamespace(stalled=self.stalled, message="no quorum"))
         found: Any = {"ledger": self.ledger, "progress": progress, "revocation_comparer": self.comparer}
-        self.finder = FaultFinder(node_id="v0", settings=settings_of(), **found)
+        self.finder = FaultFinder(node_id="v0", settings=settings_of(), voters=list, **found)
         self.open: dict[Subject, OpenAlert] = {}
 
     def compare(self, **states: str) -> None:

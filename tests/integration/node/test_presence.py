@@ -1,0 +1,37 @@
+"""Between processes: a member that is frozen or killed is soon no longer in step, and drafts reach the others."""
+
+from __future__ import annotations
+
+import dataclasses
+import signal
+from pathlib import Path
+
+from agentworld_client.status import NodeStatus
+from tests.integration.node.cluster_of_nodes import cluster, until
+from tests.unit.node.material import PARAMETERS, Material, registrations, revocation
+
+
+async def test_a_node_sees_who_can_vote_and_hears_what_others_are_offered(tmp_path: Path) -> None:
+    async with cluster(Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))) as world:
+
+        async def sees(*names: str) -> None:
+            async def look() -> bool:
+                members = NodeStatus.from_json(await world["v0"].status()).members
+                return tuple(member.node_id for member in members if member.in_step) == names
+
+            await until(look, f"v0 sees {names} in step")
+
+        await world.start()
+        await sees("v1", "v2", "v3")
+        async with world["v1"].client() as one, world["v0"].client() as other:
+            draft = revocation("a" * 32)
+            await one.offer_draft(draft)
+            assert await until(other.drafts, "the draft arrives") == [draft]
+        await world.commit("v0", registrations(1)[1])
+        world["v1"].signal(signal.SIGSTOP)
+        try:
+            await sees("v2", "v3")
+        finally:
+            world["v1"].signal(signal.SIGCONT)
+        await world["v2"].kill()
+        await sees("v1", "v3")

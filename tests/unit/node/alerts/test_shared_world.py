@@ -1,0 +1,88 @@
+"""Whole nodes of a shared world: each party is told of the quorum and of its own nodes, and nobody is the writer."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from agentworld_core.alerts.rules import CRITICAL, WARN, Alert
+from agentworld_core.codec import encode
+from agentworld_core.errors import Unsupported
+from agentworld_core.membership.parties import labelled
+from agentworld_core.ordering.lease import WriterTransfer
+from agentworld_core.signing import add_signature
+from agentworld_node.alerts.findings import AT_RISK_SECONDS
+from agentworld_node.cli.app import app
+from tests.unit.core.consensus.test_evidence import proof
+from tests.unit.node.material import PARAMETERS, WORLD, Material, now_ms, signer
+from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
+
+NAMES = ("a-0", "b-0", "b-1", "c-0")
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
+    material = Material(tmp_path, validators=NAMES, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
+    first, key = material.genesis.directory, signer("gov")
+    members = tuple(labelled(member, governance=key.key_id, address="") for member in first.members)
+    directory = add_signature(dataclasses.replace(first, members=members, signatures=()), key)
+    material.genesis = add_signature(dataclasses.replace(material.genesis, directory=directory, signatures=()), key)
+    material.genesis_file.write_bytes(encode(material.genesis))
+    often = {"checkpointInterval": "5s", "reconcileInterval": "20s", "alerts": {"suppressWindow": "3s"}}
+    material.write_settings({"revocation": often})
+    async with memory_world(material) as running:
+        await eventually(lambda: all(len(each.node.voters()) == len(NAMES) for each in running.nodes.values()))
+        yield running
+
+
+def told(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
+    return {subject: item.alert for subject, item in world.nodes[name].node.alerts.delivery.open.items()}
+
+
+async def test_each_party_hears_of_the_quorum_and_of_its_own_absent_validators_alone(world: MemoryWorld) -> None:
+    quorum = (WORLD, "quorum_at_risk")
+    await world.nodes.pop("b-1").stop()
+    await asyncio.sleep(AT_RISK_SECONDS - 10)
+    assert told(world, "a-0") == {}, "a party may be replacing its validator"
+    await asyncio.sleep(20)
+    assert [list(told(world, name)) for name in ("a-0", "c-0")] == [[quorum], [quorum]]
+    assert set(told(world, "b-0")) == {quorum, ("b-1", "reconcile_silent")}
+    assert told(world, "a-0")[quorum].severity == WARN
+    assert told(world, "a-0")[quorum].message.endswith("3 are needed, without b-1; tell party b")
+    assert told(world, "b-0")[quorum].message.endswith("without b-1; see to b-1")
+    assert "agentworld_spare_votes 0" in (await get(world.nodes["a-0"].url, "/metrics"))[1]
+
+    await world.nodes.pop("c-0").stop()
+    await eventually(lambda: told(world, "a-0")[quorum].severity == CRITICAL)
+    assert told(world, "a-0")[quorum].message.startswith("no block can be decided: 2 votes are in step")
+    await world.start("b-1", "c-0")
+    await eventually(lambda: quorum not in told(world, "a-0"))
+
+
+async def test_a_double_vote_is_told_once_in_each_party_and_the_others_may_put_it_out(world: MemoryWorld) -> None:
+    await asyncio.sleep(2)
+    for running in world.nodes.values():
+        running.node.ledger.evidence.add(proof("c-0", directory=world.material.genesis.directory))
+    subject = ("c-0", "double_vote")
+    await eventually(lambda: all(subject in told(world, name) for name in ("a-0", "b-0", "c-0")))
+    assert told(world, "b-1") == {}
+    assert told(world, "b-0")[subject].message.endswith("agentworld governance prepare remove c-0")
+    assert told(world, "c-0")[subject].message.endswith("agentworld evidence")
+
+
+async def test_commands_say_that_there_is_no_writer(world: MemoryWorld) -> None:
+    async def run(*words: str) -> Result:
+        return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--gateway", world.nodes["a-0"].url])
+
+    assert "none: the validators propose in turn" in (await run("consensus", "status")).output
+    refused = await run("writer", "transfer", "--to", "b-0")
+    assert refused.exit_code
+    assert "this world has no writer lease" in refused.output
+    wish = add_signature(WriterTransfer(WORLD, "b-0", 0, now_ms() + 1000, ()), signer("gov"))
+    with pytest.raises(Unsupported, match="propose in turn"):
+        await world.nodes["a-0"].node.handover.transfer(wish)
