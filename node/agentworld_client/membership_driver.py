@@ -327,9 +327,11 @@ class _Driver:
         found = await self._carry_out(current, found, plan)
         mine = [draft.file_name for draft in found.unsigned]
         waiting = (*found.unsigned, *(draft for draft in others if draft.lacks() and draft.file_name not in mine))
-        await self._home.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
-        if is_shared(current):
-            await self._offer(self._cosigner(current, found.statements), waiting)
+        cosigner = self._cosigner(current, found.statements) if is_shared(current) else None
+        decided = cosigner.decisions([*others, *self._brought]) if cosigner else []
+        await self._home.save_unsigned({draft.file_name: draft.encode() for draft in (*decided, *waiting)})
+        if cosigner is not None:
+            await self._offer(cosigner, waiting, found.statements)
         return replace(found, unsigned=waiting)
 
     # Step 1: the directory in force, and what follows from it
@@ -476,6 +478,8 @@ class _Driver:
         known = {entry.key_id: entry.public_key for entry in (*former, *current.governance)}
         listed, found = set(current.revoked), {}
         for key_id, item in stored.items():
+            if is_shared(current) and revoked_key(item) not in listed and _is_to_sign_again(item, current):
+                continue
             if proven.get(key_id) != item and revoked_key(item) not in listed:
                 data, signatures = signed_bytes(item), {each.key_id: each.signature for each in item.signatures}
                 valid = [name for name in signatures if verify_bytes(known.get(name, b""), signatures[name], data)]
@@ -644,9 +648,12 @@ class _Driver:
                 log.warning("the documents that wait at node %s: %s", name, error)
         return found
 
-    async def _offer(self, cosigner: Cosigner, waiting: Iterable[Draft]) -> None:
+    async def _offer(self, cosigner: Cosigner, waiting: Iterable[Draft], statements: Mapping[str, Revocation]) -> None:
         """Has the nodes pass on what was signed here."""
         offered = [draft.document for draft in waiting if cosigner.offers(draft, self._passed)]
+        # Nodes take no second revocation of a key, so a home that still collects signatures for one gets them this way.
+        begun = [item.key_id for item in self._passed if isinstance(item, Revocation)]
+        offered += [item for key_id, item in statements.items() if key_id in begun and item not in self._passed]
         for document in [item for item in offered if not isinstance(item, Genesis)]:
             for name in sorted(self._reports):
                 # A node that is a block ahead refuses it, and one of an earlier release passes nothing on.
@@ -821,6 +828,12 @@ class _Driver:
             kept = {n: signer for n, signer in signers.items() if signer.key_id == signing or signer.key_id not in over}
             await self._home.write_key_folder(node, kept, signing)
         return chosen
+
+
+def _is_to_sign_again(statement: Revocation, current: Directory) -> bool:
+    """True when a key that signed a revocation has gone: other parties could not check an epoch that lists it."""
+    governing = [key.key_id for key in current.governance]
+    return statement.key_id not in governing and any(item.key_id not in governing for item in statement.signatures)
 
 
 def _taken(member_id: str) -> InvalidField:

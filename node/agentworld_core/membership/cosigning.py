@@ -112,6 +112,21 @@ class Cosigner:
 
         return [self.signed(draft) if is_due(draft) else draft for _, draft in sorted(fitting.items())]
 
+    def decisions(self, drafts: Sequence[Draft]) -> list[Draft]:
+        """Returns the newest copy of each change of seats that is signed here and may still come to count.
+
+        It is kept also while it does not wait: when it is complete, another epoch may yet be first, and when it trusts
+        a key that has been revoked, an epoch without that key is to come.
+        """
+        found: dict[object, Draft] = {}
+        for draft in sorted(drafts, key=lambda draft: -draft.current.epoch if draft.current else 0):
+            document, then = draft.document, draft.current
+            if isinstance(document, Directory) and then is not None and self._is_signed_here(draft):
+                is_open = then.epoch >= self.history.seats_since and not is_expired(document, self.now_ms)
+                if is_open and _carried_over(document, then, self.current) is not None:
+                    found.setdefault((str(seats(document)), document.issued_at_ms), draft)
+        return list(found.values())
+
     def proposal(self, wanted: Directory, copies: Sequence[Draft]) -> Draft:
         """Returns the next directory that this home wants, signed; with the times of the same one, if it waits."""
         begun = [one.document for one in copies if isinstance(one.document, Directory) and self._is_signed_here(one)]

@@ -521,6 +521,8 @@ def _breaks_quorum(directory: Directory, revoked: Collection[str], key_id: str, 
     before, after = _able(directory, revoked), _able(directory, {*revoked, key_id})
     if after == before or why_it_stalls(directory, present=before) is not None:
         return False
+    if is_shared(directory):
+        return True  # other parties may be revoking theirs at this moment, and none of them could take that back
     return why_it_stalls(directory, present=[name for name in after if name in present]) is not None
 
 

@@ -104,7 +104,7 @@ class Board:
         latest, revoked = self.ledger.chain.directories[-1].directory, self.ledger.revocations.key_ids
         if known is None:
             self._check_time(copy)
-            _check_fit(copy, latest, revoked)
+            _check_fit(copy, latest)
         held = {item.key_id: item for item in (known.document.signatures if known else ())}
         further = {item.key_id: item for item in copy.signatures if item.key_id not in held}
         if further:
@@ -172,7 +172,7 @@ class Board:
         return self._founding
 
 
-def _check_fit(document: Directory | Revocation, latest: Directory, revoked: frozenset[str]) -> None:
+def _check_fit(document: Directory | Revocation, latest: Directory) -> None:
     """Raises a typed error unless enough signatures would make the document count."""
     if isinstance(document, Directory):
         check_proposal(latest, document)
@@ -180,5 +180,6 @@ def _check_fit(document: Directory | Revocation, latest: Directory, revoked: fro
             raise InvalidField("must be at least 1 block", field="activation_delay", value=0)
     elif document.world_id != latest.world_id:
         raise WrongWorld("is another world", field="world_id", value=document.world_id)
-    elif document.key_id in revoked or any(item.key_id == document.key_id for item in latest.revoked):
+    elif any(item.key_id == document.key_id for item in latest.revoked):
+        # Not before an epoch lists it: if a key that signed it is replaced first, it has to be signed again.
         raise StateMismatch("is revoked already", field="key_id", value=document.key_id, reason=OUTDATED)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import functools
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from agentworld_client.membership_driver import Signed
 from agentworld_client.party import invitation_to
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
@@ -184,6 +186,48 @@ async def test_a_party_revokes_its_own_key_and_gets_another(world: Shared, kind:
     assert [item.key_id for item in world.chain.current.revoked] == [stolen]
     assert list(home.home.signers(name)) == [2]
     assert all(home.base.settled for home in world.homes.values())
+
+
+def revoke(home: Party) -> str:
+    stolen = home.home.signers(f"{home.name}-0")[1].key_id
+    home.edit(key_of(home.name, revoked=[{"keyId": stolen}]))
+    return stolen
+
+
+async def test_parties_that_revoke_their_keys_at_once_keep_the_quorum(world: Shared) -> None:
+    stolen = [revoke(home) for home in world.homes.values()]
+    await world.rounds(30)
+    assert [item.key_id for item in world.chain.current.revoked] == sorted(stolen)
+    assert world.members == {name: [2] for name in AT_FIRST}
+
+
+async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_before_it_is_listed(world: Shared) -> None:
+    world["bo"].edit(key_of("bo", generation=2, **AT_ONCE))
+    first, keys = world["bo"].home.signers("bo-0")[1].key_id, [world[name].signer for name in ("ada", "bo", "cy")]
+    world["ada"].edit(governance_of("ada", generation=2))
+    await world.rounds(20)
+    statement = functools.reduce(add_signature, keys, Revocation("aurora", first, "stolen", world.now_ms, "bo-0", ()))
+    for name in AT_FIRST:
+        world.chain.revoked.setdefault(name, {})[first] = statement
+    # The home of ada alone has heard of it in time, and can still check it.
+    world["ada"].home.save_signed(Signed(revocations={first: statement}))
+    world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
+    await world.rounds()
+    assert world.members["ada-0"] == [2], "it proposes nothing that the others cannot check"
+    world["bo"].edit(key_of("bo", generation=2, revoked=[{"keyId": first}], **AT_ONCE))
+    await world.rounds()
+    assert [item.key_id for item in world.chain.current.revoked] == [first]
+
+
+async def test_what_a_person_has_signed_outlasts_a_revocation(world: Shared) -> None:
+    world["ada"].sign(world.removing("di"))
+    revoke(world["bo"])
+    await world.rounds(20)
+    for name in ("bo", "cy"):
+        world[name].sign(*world[name].waiting())
+    await world.rounds()
+    assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
+    assert [home.waiting() for home in world.homes.values()] == [[]] * 4
 
 
 async def test_a_party_moves_and_the_others_dial_it_there_also_after_a_restart(world: Shared) -> None:

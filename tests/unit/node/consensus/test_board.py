@@ -19,7 +19,7 @@ from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic
 from agentworld_core.membership import drafts
-from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory
+from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
 from agentworld_node.api.requests import errors_as_json
@@ -86,7 +86,6 @@ async def test_what_cannot_come_to_count_is_refused(it: Rig, board: Board) -> No
         ("expired", directory("ann", expires_at_ms=2001)),
         ("invalid_field", directory("ann", activation_delay=0)),
         ("wrong_world", revocation("ann", world_id="another")),
-        ("outdated", revocation("ann", of="bob")),
         ("expired", revocation("ann", age_ms=REVOCATION_LASTS_MS)),
         ("early", revocation("ann", age_ms=-REVOCATION_LASTS_MS)),
     ]
@@ -118,8 +117,9 @@ async def test_what_fits_no_more_goes_and_so_do_the_signatures_of_a_revoked_key(
     await asyncio.sleep(6)
     it.ledger.revocations.add(signed(done, "gov"))
     left = signed(dataclasses.replace(both, signatures=()), "ann")
-    assert held(board) == [left, directory("ann")]
-    it.chain.commit(directory=directory("gov", "ann"))
+    assert held(board) == [left, done, directory("ann")]
+    listing = next_directory(FIRST, DirectoryChanges(revoked=[revoked_key(done)]), now_ms=2000)
+    it.chain.commit(directory=signed(listing, "gov", "ann"))
     await it.apply(*it.chain.bundles)
     assert held(board) == [left]
 
