@@ -10,14 +10,16 @@ from typing import Any
 
 import pytest
 
-from agentworld_client import clock
+from agentworld_client import clock, membership_driver
 from agentworld_core.alerts.commands import check_command
 from agentworld_core.alerts.redelivery import RedeliveryPolicy
 from agentworld_core.codec import encode_value
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.ledger import block as core_block
 from agentworld_core.ledger.chain import ScheduledDirectory
+from agentworld_core.membership.cosigning import Cosigner
 from agentworld_core.membership.directory import directory_hash
+from agentworld_core.membership.parties import seats
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation, Vote
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import Waiting
@@ -27,6 +29,7 @@ from agentworld_node.alerts import alerts as node_alerts
 from agentworld_node.alerts import queue as alert_queue
 from agentworld_node.alerts.queue import AlertQueue
 from agentworld_node.consensus import executor
+from agentworld_node.consensus.board import Board
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.consensus.membership import MembershipRole, SharedRevocations
 from agentworld_node.consensus.reconciliation import RevocationComparer
@@ -46,7 +49,7 @@ from tests.simulation.nodes import modules
 from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.oracles import ORACLES
 from tests.simulation.nodes.runner import run_seed
-from tests.simulation.nodes.scenario import Scenario
+from tests.simulation.nodes.scenario import Scenario, shared
 from tests.unit.core.world.modules.governed import FakeSandbox
 from tests.unit.node.storage.faults import CrashDisk
 
@@ -307,9 +310,29 @@ def obey_any_coordinator(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(node_alerts, "check_command", check)
 
 
+# Homes of a shared world
+
+
+def run_all_members(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(membership_driver, "members_elsewhere", lambda *_given: [])
+
+
+def co_sign_anything(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Cosigner, "_changes_only", lambda *_given: True)
+
+
+def co_sign_any_keys(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Cosigner, "_changes_only", lambda self, _party, proposed: seats(proposed) == seats(self.current))
+
+
+def hear_no_drafts(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Board, "_on_gossip", lambda *_given: False)
+
+
 BUGS = (
     Bug("tells before it has synced", ("DURABLE", "SIGN"), sync_nothing),
     Bug("sends votes that are not stored", ("SIGN",), send_unstored_votes, RESTARTS),
+    Bug("has a home that co-signs anything", ("PEOPLE",), co_sign_anything, shared),
     Bug("recovers no votes", ("SIGN",), recover_no_votes, RESTARTS),
     Bug("forgets votes that it still needs", ("SIGN",), forget_votes_in_use, RESTARTS),
     Bug("stores no revocations", ("DURABLE", "REVOKED"), store_no_revocations, REVOCATIONS),
@@ -334,6 +357,9 @@ BUGS = (
     Bug("replays by attempts alone", ("FAIR",), replay_by_attempts_alone, REPLAYS),
     Bug("obeys any coordinator", ("COORDINATOR",), obey_any_coordinator, REPLAYS),
     Bug("writes without the lease", ("HOLDER",), write_without_lease),
+    Bug("has a home that takes all members for its own", ("ROTATED", "PEOPLE"), run_all_members, shared),
+    Bug("has a home that co-signs keys of any member", ("SEAT",), co_sign_any_keys, shared),
+    Bug("hears no drafts", ("ROTATED",), hear_no_drafts, shared),
 )
 
 

@@ -18,7 +18,7 @@ from agentworld_node.lease import loop as lease_loop
 from tests.simulation.command import Outcome
 from tests.simulation.nodes.alerts import TASK_LEASE
 from tests.simulation.nodes.loop import PROCESS, SimulatedLoop
-from tests.simulation.nodes.scenario import Scenario, draw
+from tests.simulation.nodes.scenario import Scenario, draw, shared
 from tests.simulation.nodes.sizes import install_sizes
 from tests.simulation.nodes.world import World
 from tests.unit.node.storage.faults import PowerCut
@@ -26,9 +26,10 @@ from tests.unit.node.storage.faults import PowerCut
 MEMORY = Path("/dev/shm")
 
 
-def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] = lambda drawn: drawn, *, full: bool = False) -> Outcome:
-    """Runs one world in a folder of its own, which is removed."""
-    scenario = adjust(draw(random.Random(f"{seed}/scenario")))
+def run_seed(seed: int, adjust: Callable[[Scenario], Scenario] | None = None, *, full: bool = False) -> Outcome:
+    """Runs one world in a folder of its own, which is removed; unless it is adjusted, every fourth is a shared one."""
+    scenario = draw(random.Random(f"{seed}/scenario"))
+    scenario = adjust(scenario) if adjust else shared(scenario) if seed % 4 == 3 else scenario
     loop = SimulatedLoop(random.Random(f"{seed}/loop"))
     where = MEMORY if MEMORY.is_dir() else None
     with (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import random
 from dataclasses import dataclass, field
 
@@ -33,6 +34,8 @@ class Scenario:
     chaos_seconds: float = 20.0
     modules: bool = False
     window: bool = False
+    shares: tuple[int, ...] = ()
+    """How many validators each party of a shared world runs; the last party is not among the founders."""
 
 
 def draw(rng: random.Random) -> Scenario:
@@ -58,6 +61,23 @@ def draw(rng: random.Random) -> Scenario:
         every_seconds=rng.choice(((0.2, 3.0), (0.1, 1.0), (1.0, 5.0))),
         modules=rng.random() < 0.3,
         window=rng.random() < 0.5,
+    )
+
+
+def shared(drawn: Scenario) -> Scenario:
+    """Returns the same trouble for a world of five parties, which has no lease and nobody who governs it alone."""
+    faults = {kind: weight for kind, weight in drawn.faults.items() if not kind.startswith("lease")}
+    shares = (2, 1, 1, 1, 1) if drawn.window else (1, 1, 1, 1, 1)
+    return dataclasses.replace(
+        drawn,
+        shares=shares,
+        faults=faults,
+        wishes={},
+        leaseless=True,
+        liars=0,
+        modules=False,
+        clients=1,
+        pauses=(0.5, 3),
     )
 
 

@@ -21,8 +21,13 @@ REACHED = (
     "dead letters replayed",
     "evidence",
     "handed over",
+    "home killed",
     "lie on the DHT",
     "module upgraded",
+    "parties admit one",
+    "parties co-sign a revocation",
+    "parties co-sign a rotation",
+    "parties remove one",
     "proposal without its batch",
     "revoked",
     "rubbish",
@@ -72,7 +77,7 @@ def test_a_seed_is_a_world_whatever_the_hash_seed_of_python() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bug", few_of(BUGS, 2, 2), ids=lambda bug: bug.slug)
+@pytest.mark.parametrize("bug", few_of(BUGS, 3, 3), ids=lambda bug: bug.slug)
 def test_the_bug_in_a_node_is_found(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)
     assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"

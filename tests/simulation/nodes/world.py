@@ -32,6 +32,7 @@ from tests.simulation.nodes.machine import Machine
 from tests.simulation.nodes.modules import ModuleGovernance
 from tests.simulation.nodes.network import SimulatedHub, SimulatedNetwork
 from tests.simulation.nodes.oracles import Ballots, judge
+from tests.simulation.nodes.parties import Parties, validators_of
 from tests.simulation.nodes.scenario import Scenario
 from tests.unit.node.material import PARAMETERS, QUICK_LEASE, Material
 from tests.unit.node.storage.faults import PowerCut
@@ -65,6 +66,8 @@ class World:
         # As many validators as it takes to tolerate the liars, who are the last of them.
         validators = [f"v{number}" for number in range(max(4, 3 * scenario.liars + 1))]
         self.candidates = (f"v{len(validators)}",)
+        if scenario.shares:
+            validators, self.candidates = [name for own in validators_of(scenario.shares).values() for name in own], ()
         parameters = dataclasses.replace(
             PARAMETERS,
             leaseless=scenario.leaseless,
@@ -84,7 +87,7 @@ class World:
         self.hub.on_publish = self._published
         self.hub.on_request = self._requested
         self.machines = {name: Machine(self, name) for name in self.material.names}
-        self.governance = Governance(self)
+        self.governance = Parties(self) if scenario.shares else Governance(self)
         self.clients = [
             *(Client(self, f"a{number}") for number in range(scenario.clients)),
             *(TrustingClient(self, f"t{number}") for number in range(scenario.trusting_clients)),
@@ -159,6 +162,8 @@ class World:
             task.result()
         if late:
             raise Violation("LIVE", f"{self._state()} {RECOVERY_SECONDS:g} s after healing, and actions still wait")
+        if isinstance(self.governance, Parties):
+            await self.governance.settle()
         await self._kept_promises()
         await self._time_passes()
         await judge(self)
@@ -255,6 +260,8 @@ class World:
                 found = (item.directory_hash, item.effective_height)
                 if self.epochs.setdefault(item.directory.epoch, found) != found:
                     self.fail("EPOCHS", f"{machine.name} has another epoch {item.directory.epoch} than others")
+        if bundle.batch.directory is not None and isinstance(self.governance, Parties):
+            self.governance.committed(bundle.batch.directory)
         if known != block_hash:
             self.fail("AGREEMENT", f"{machine.name} committed {block_hash[:8]} at {height}, others {known[:8]}")
 
