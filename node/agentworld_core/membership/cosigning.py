@@ -176,7 +176,7 @@ class Cosigner:
 
     def _changes_only(self, party: str, proposed: Directory) -> bool:
         """True when a directory is the one in force but for members and key of a party, and proven revocations."""
-        if any(item.key_id not in self.revoked for item in set(proposed.revoked) - set(self.current.revoked)):
+        if any(item.key_id not in self.revoked for item in proposed.revoked):  # those in force are among them
             return False
         before, after = governance_keys(self.current)[party], governance_keys(proposed).get(party)
         changes = DirectoryChanges(
