@@ -74,7 +74,7 @@ class Situation(Observation):
     @property
     def present(self) -> list[str]:
         """The ids of all members that can vote: those of this home, and those of others that its nodes see in step."""
-        others = [name for name in in_step(self.statuses.values()) if name in self.membership.elsewhere]
+        others = [name for name in in_step(self.statuses.values(), self.directory) if name in self.membership.elsewhere]
         return sorted({*others, *(node.node_id for node in self.validators if self.can_vote(node))})
 
     @property

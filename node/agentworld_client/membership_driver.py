@@ -304,7 +304,7 @@ class _Driver:
             found,
             statements=statements,
             revocations=plan_revocations(
-                self._topology.keys, current, statements, made=self._key_ids(), present=self._present()
+                self._topology.keys, current, statements, made=self._key_ids(), present=self._present(current)
             ),
             refused_directory=before.refused_directory if self._seen.now_ms < before.refused_until_ms else None,
             refused_until_ms=before.refused_until_ms,
@@ -451,18 +451,18 @@ class _Driver:
         """Returns the ids of all keys that the MembershipKeys of the world have had."""
         return [item.key_id for key in self._topology.keys for item in self._home.ring(key.name).generations]
 
-    def _present(self) -> list[str]:
+    def _present(self, current: Directory) -> list[str]:
         """Returns the validators that can decide now."""
         reports = self._reports
         own = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
-        return [*own, *self._others()]
+        return [*own, *self._others(current)]
 
-    def _others(self) -> dict[str, NodeReport]:
+    def _others(self, current: Directory) -> dict[str, NodeReport]:
         """Returns the members that others run and that are in step, each with the epoch of a node that sees it so."""
         return {
             name: NodeReport(epoch=status.directory.epoch, in_sync=True)
             for status in sorted(self._seen.statuses.values(), key=lambda status: status.directory.epoch)
-            for name in in_step([status])
+            for name in in_step([status], current)
             if name in self._elsewhere
         }
 
@@ -700,7 +700,7 @@ class _Driver:
             topology=self._topology,
             current=current,
             pending=found.pending,
-            reports=self._others() | {node.node_id: reports[node.name] for node in own},
+            reports=self._others(current) | {node.node_id: reports[node.name] for node in own},
             rings={
                 name: replace(self._home.ring(name), active_key_id=found.active[name])
                 for name in self._keys

@@ -422,10 +422,15 @@ def storage_of(
     )
 
 
-def in_step(statuses: Iterable[NodeStatus]) -> list[str]:
-    """Returns the members that can be counted on to vote, as any of these nodes sees them that is at the head."""
-    seen = [member for status in statuses if status.in_sync for member in status.members]
-    return sorted({member.node_id for member in seen if member.in_step})
+def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list[str]:
+    """Returns the members that can be counted on to vote, as any of these nodes sees them that is at the head.
+
+    A node of an earlier release says only with whom it is connected.
+    """
+    answers = [status for status in statuses if status.in_sync]
+    peers = {peer_id for status in answers if not status.members for peer_id in status.connected_peers}
+    connected = [member.member_id for member in (directory.members if directory else ()) if member.peer_id in peers]
+    return sorted({*connected, *(item.node_id for status in answers for item in status.members if item.in_step)})
 
 
 def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> bool:

@@ -99,8 +99,8 @@ class Host:
 class World:
     """The hosts, and what they have acknowledged."""
 
-    def __init__(self, folder: Path):
-        self.hosts = [Host(name, number, folder) for number, name in enumerate(("ada", "bo", "cy", "di", "eve"))]
+    def __init__(self, folder: Path, names: tuple[str, ...], first: int = 0):
+        self.hosts = [Host(name, number, folder) for number, name in enumerate(names, first)]
         self.agents: list[str] = []
 
     async def act(self, *hosts: Host) -> None:
@@ -118,14 +118,16 @@ class World:
 
     async def found(self, first: Host, *others: Host) -> None:
         hosts = [first, *others]
-        cards = await asyncio.gather(*(host.does("card", host.name, "--address", host.address) for host in hosts))
+        said = [("--address", host.address) if host.address else () for host in hosts]
+        cards = await asyncio.gather(*(host.does("card", host.name, *at) for host, at in zip(hosts, said, strict=True)))
         founding = await first.start("found", "shared", *(card["card"] for card in cards), "--detach")
         while (line := (await founding.stderr.readline()).decode().split())[:2] != ["agentworld", "join"]:
             assert not founding.stderr.at_eof(), "no invitation was printed"
-        # The last comes when the others run already.
-        joining = [await host.start("join", line[2], "--detach") for host in others[:-1]]
+        # Those whom the threshold does not need come when the others run already.
+        joining = [await host.start("join", line[2], "--detach") for host in others[: len(hosts) // 2]]
         await asyncio.gather(*(host.ended(one) for host, one in zip(hosts, [founding, *joining], strict=False)))
-        await others[-1].does("join", line[2], "--detach")
+        for host in others[len(joining) :]:
+            await host.does("join", line[2], "--detach")
 
 
 async def vote_twice(cheat: Host, witness: Host) -> None:
@@ -207,10 +209,25 @@ async def live(world: World, away_seconds: float) -> None:
     say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
 
 
+async def two_friends(folder: Path) -> None:
+    """One of them is behind a router, and has no address."""
+    world = World(folder, ("fay", "gus"), first=20)
+    fay, gus = world.hosts
+    gus.address = ""
+    await world.found(fay, gus)
+    for host in world.hosts:
+        await host.when(lambda state: state["voting"] == 2 and state["settled"], "both vote")
+    await world.act(fay, gus)
+    for host in world.hosts:
+        await host.does("down")
+    say("two friends have a world")
+
+
 def main(folder: Path, away_seconds: float) -> None:
     open_network()
     try:
-        asyncio.run(live(World(folder), away_seconds))
+        asyncio.run(two_friends(folder))
+        asyncio.run(live(World(folder, ("ada", "bo", "cy", "di", "eve")), away_seconds))
     except BaseException:
         for log in sorted(
             (*folder.glob("*/agentworld/*/supervisor.log"), *folder.glob("*/agentworld/*/nodes/*-0/log"))

@@ -231,7 +231,9 @@ def _party(name: str | None, data: Path | None, addresses: list[str], *, new: bo
         yield Party(home, _declared(stored))
         return
     if addresses or not stored:
-        manifests = _edited(manifests, {"validators": {"replicas": len(addresses) or 1}}, {"addresses": addresses})
+        # The validator serves clients too: a gateway could not reach members that have no address.
+        nodes = {"validators": {"replicas": len(addresses) or 1}, "gateway": {"replicas": 0}}
+        manifests = _edited(manifests, nodes, {"addresses": addresses})
     party = Party(home, _declared(manifests))
     home.prepare()
     lock = Lock(home.folder)

@@ -12,6 +12,7 @@ import pytest
 
 from agentworld_client.membership_driver import Signed
 from agentworld_client.party import invitation_to
+from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import CARD, INVITATION
@@ -424,6 +425,15 @@ async def test_the_status_speaks_of_the_quorum_of_all(world: Shared) -> None:
     await world.rounds(2)
     assert ada.condition("QuorumAvailable")[0] == "QuorumLost"
     assert "away: cy-0, di-0" in ada.condition("QuorumAvailable")[1]
+
+
+async def test_of_a_node_of_an_earlier_release_its_connections_tell_who_is_there(world: Shared) -> None:
+    directory = world.chain.current
+    earlier = NodeStatus(sync_state=IN_SYNC, connected_peers=(directory.members[1].peer_id, "a stranger"))
+    assert in_step([earlier], directory) == ["bo-0"]
+    assert (
+        in_step([dataclasses.replace(earlier, members=(MemberSeen(node_id="bo-0", connected=True),))], directory) == []
+    )
 
 
 async def test_a_validator_starts_anew_in_its_turn_and_not_while_another_is_away(world: Shared) -> None:
