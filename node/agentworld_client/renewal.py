@@ -14,6 +14,7 @@ from agentworld_client.bucket_copy import Copy, check_voters, last_directory
 from agentworld_client.bucket_source import BucketSource
 from agentworld_client.kept_keys import Kept, KeptKey
 from agentworld_client.keys import generate
+from agentworld_core.errors import InvalidField
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import (
     DirectoryChanges,
@@ -23,6 +24,7 @@ from agentworld_core.membership.directory import (
     next_directory,
 )
 from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import governance_keys, parties
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory
 from agentworld_core.planning.cluster import Topology
@@ -46,12 +48,28 @@ async def keys_to_go_on(
     Where too few validators have theirs, and ``new_keys`` allows it, they get others, and the directory that names
     these comes with them. Raises InvalidField where nothing could ever be decided.
     """
+    if topology.party:
+        return _keys_of_party(copy, topology, others), None
     kept = copy.keys(topology) or Kept(manifests=(), keys={}, identities={})
     held = kept.key_ids.union(signer.key_id for signer in others)
     if new_keys and missing_voters(copy.directory, held):
         return renew_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
     check_voters(copy.directory, held)
     return kept, None
+
+
+def _keys_of_party(copy: Copy, topology: Topology, others: Sequence[Ed25519Signer]) -> Kept:
+    """Returns the keys of one party of a shared world. With its governance key it can replace all its others."""
+    key_id = governance_keys(copy.directory).get(topology.party)
+    own = dataclasses.replace(
+        copy.directory,
+        members=parties(copy.directory).get(topology.party, ()),
+        governance=tuple(key for key in copy.directory.governance if key.key_id == key_id),
+    )
+    kept = dataclasses.replace(copy, directory=own).keys(topology) or Kept(manifests=(), keys={}, identities={})
+    if key_id not in kept.key_ids.union(signer.key_id for signer in others):
+        raise InvalidField(f"the governance key of a party {topology.party} is not there", field="keys")
+    return kept
 
 
 def renew_validators(

@@ -74,6 +74,8 @@ SEQUENCER = {"leaseDuration": "15s", "renewDeadline": "10s", "retryPeriod": "2s"
 HAS_KEY = {"keys": [{"keyId": KEY_A, "generation": 1, "state": "Active"}]}
 REVOKED = [{"keyId": KEY_A, "reason": "lost"}, {"keyId": KEY_B}]
 MODULE = {"moduleId": "market", "version": "1.0.0"}
+PINNED = {"genesisHash": HASH}
+PARTY = begun({"join": PINNED}, genesisHash=HASH)
 
 WORLDS_TAKEN = [
     Case("pods are replaced at night", world("updateStrategy.window", {"start": "22:30", "end": "04:00"})),
@@ -106,6 +108,10 @@ WORLDS_TAKEN = [
          before=begun(nested("genesis.parameters", {"a": 1}), conditions=[condition("Initialized", "False")])),
     Case("others change after the start", begun(nested("paused", True)),
          before=begun({}, conditions=[condition("Initialized", "True")], genesisHash=HASH)),
+    Case("a party", world("join", {"addresses": ["a.example:4001"], "service": {"type": "NodePort"}})),
+    Case("a party says which world", begun({"join": PINNED}), before=begun({"join": {}})),
+    Case("a party names other peers", begun({"join": {**PINNED, "peers": ["[2001:db8::1]:4001"]}}), before=PARTY),
+    Case("a party is restored", world("join", PINNED, restore={"identityRef": {"name": "key"}})),
     Case("world id is written out", world("worldId", "aurora"), before=world()),
 ]  # fmt: skip
 
@@ -117,6 +123,14 @@ WORLDS_REFUSED = [
     Case("world id changes", world("worldId", "b"), "worldId cannot be changed", before=world("worldId", "a")),
     Case("world id appears", world("worldId", "b"), "worldId cannot be changed", before=world()),
     Case("world id goes away", world(), "worldId cannot be changed", before=world("worldId", "b")),
+    Case("a world becomes a party", begun({"join": PINNED}), "join cannot be", before=begun({}, genesisHash=HASH)),
+    Case("a party becomes a world", begun({}), "join cannot be", before=PARTY),
+    Case("a party forgets its world", begun({"join": {}}), "join cannot be", before=PARTY),
+    Case("a party changes worlds", begun({"join": {"genesisHash": "cd" * 32}}), "join cannot be", before=PARTY),
+    Case("a party with a genesis", world("join", {}, genesis={"beat": "1s"}), "a party makes no genesis"),
+    Case("a party goes back", world("join", PINNED, restore={"height": 5}), "one party cannot take"),
+    Case("a party with new keys", world("join", PINNED, restore={"newKeys": True}), "one party cannot take"),
+    Case("an address without a port", world("join.addresses", ["a.example"]), "spec.join.addresses"),
     Case("negative replicas", world("validators.replicas", -1), "spec.validators.replicas"),
     Case("too many replicas", world("validators.replicas", 101), "spec.validators.replicas"),
     Case("one port for two things", world("observers.service.port", 4001), "port and peerPort are the same"),

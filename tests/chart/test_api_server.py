@@ -92,7 +92,7 @@ def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
     status = {
         "conditions": conditions,
         "phase": "Running",
-        "validators": {"ready": 3, "desired": 4, "summary": "3/4"},
+        "validators": {"ready": 3, "desired": 4, "summary": "3/4", "votes": "6/7"},
         "head": {"height": 7, "stateRoot": "ab" * 32},
         "sequencer": {"holder": "columns-2"},
         "directory": {"epoch": 5},
@@ -114,7 +114,7 @@ def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
     shown = {name: cell for name, cell in table.items() if name not in ("Age", "Backup")}
     assert shown == {
         "Name": "columns", "Ready": "True", "Phase": "Running", "Validators": "3/4", "Height": 7, "Writer": "columns-2",
-        "State root": "ab" * 32, "Epoch": 5, "Revoked": 1, "Converged": "True", "Dead letters": 2,
+        "State root": "ab" * 32, "Epoch": 5, "Revoked": 1, "Converged": "True", "Dead letters": 2, "Votes": "6/7",
     }  # fmt: skip
     assert "Age" in table
     assert table["Backup"].endswith("d"), "days since the copy"

@@ -89,6 +89,20 @@ class ValidatorCounts:
     quorum: Number = None  #: Weight that has to agree.
     tolerates: Count = None  #: How many may fail while blocks go on.
     summary: Annotated[str, text(16)] = ""  #: Ready and desired in one word, such as 3/4.
+    #: In a shared world, the weight that can vote and that of all parties, such as 3/4. There quorum and tolerates are
+    #: of the whole world too, and the other fields of this party.
+    votes: Annotated[str, text(48)] = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Party:
+    """One party, as the nodes of this one see it."""
+
+    name: Id  #: Its name.
+    members: NodeNames = ()  #: Ids of its validators.
+    weight: Number = None  #: Weight of their votes.
+    present: Number = None  #: Weight of those that can vote now.
+    height: Number = None  #: Newest block that one of them is known to have.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -253,6 +267,10 @@ class WorldStatus:
     head: WorldHead | None = None  #: The newest committed block.
     sequencer: Writer | None = None  #: The validator that orders the actions (the writer), as its Lease says.
     validators: ValidatorCounts | None = None  #: The validators.
+    #: With spec.join, who this party is: public keys and addresses, signed. It is no secret; send it to the others.
+    card: Annotated[str, text(2**17)] = ""
+    #: With spec.join, the parties of the world.
+    parties: Annotated[tuple[Party, ...], items(section(Party), 256, by=["name"])] = ()
     selector: Annotated[str, text(1024)] = ""  #: Selector of the validators' pods, for the scale subresource.
     directory: DirectoryState | None = None  #: The signed list of members and their keys (directory) that is in force.
     #: The last 1,024 revoked keys, and who has not confirmed them.

@@ -489,6 +489,16 @@ _address = matching(ADDRESS_PATTERN, "is not an address", "use host:port or [ipv
 
 
 @dataclass(frozen=True, kw_only=True)
+class JoinServiceSpec:
+    """The Service in front of each validator of a party."""
+
+    #: Type of the Services. With NodePort the port of an address is the node port.
+    type: Annotated[str, choice("ClusterIP", "NodePort", "LoadBalancer")] = "LoadBalancer"
+    #: Annotations of the Services.
+    annotations: Annotated[Mapping[str, str], object_annotations()] = dataclasses.field(default_factory=dict)
+
+
+@dataclass(frozen=True, kw_only=True)
 class JoinSpec:
     """The shared world of which this World is one party."""
 
@@ -500,6 +510,9 @@ class JoinSpec:
     #: Where the other parties reach the validators of this one (host:port): the first is that of <world>-0, and so on.
     #: A validator without one has to reach a quorum of the others.
     addresses: Annotated[tuple[str, ...], names(_address, 100)] = ()
+    #: On Kubernetes, the Service of each validator, to which its address is to lead. A validator without an address
+    #: gets that of its load balancer.
+    service: JoinServiceSpec = JoinServiceSpec()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -545,7 +558,28 @@ class WorldSpec:
     ] = GenesisSpec()
     #: Be one party of a world that several run together, and make no genesis. The name of this resource is that of the
     #: party, and worldId that of the world. Members, threshold and fault model are then up to all parties.
-    join: JoinSpec | None = None
+    join: Annotated[
+        JoinSpec | None,
+        section(JoinSpec),
+        Rule(
+            "!has(oldSelf.status) || !has(oldSelf.status.genesisHash) || (has(self.{path}) == has(oldSelf.{path})"
+            " && (!has(self.{path}) || (has(self.{path}.genesisHash)"
+            " && self.{path}.genesisHash == oldSelf.status.genesisHash)))",
+            "join cannot be added, removed or given another genesisHash once the world is initialized: make another"
+            " World instead",
+        ),
+        Rule(
+            "!has(self.{path}) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules),"
+            " has(self.spec.genesis.beat), has(self.spec.genesis.state), has(self.spec.genesis.rules),"
+            " has(self.spec.genesis.parameters)].exists(given, given)",
+            "a party makes no genesis: remove spec.genesis; agentworld found takes it for all",
+        ),
+        Rule(
+            "!has(self.{path}) || !has(self.spec.restore)"
+            " || !(has(self.spec.restore.height) || self.spec.restore.newKeys)",
+            "one party cannot take the world back to a height or give it new keys: remove that from spec.restore",
+        ),
+    ] = None
     validators: ValidatorsSpec = ValidatorsSpec()  #: The validators that the operator makes.
     consensus: ConsensusSpec = ConsensusSpec()  #: How blocks are agreed on.
     mempool: MempoolSpec = MempoolSpec()  #: Actions that wait for a block.
@@ -575,6 +609,14 @@ class WorldSpec:
     #: What happens when the World is deleted to what cannot be made again. Retain keeps the volumes, the keys and the
     #: genesis, and a World of the same name can go on with them; Delete deletes them for ever.
     deletion_policy: Annotated[str, choice("Retain", "Delete")] = "Retain"
+
+    def __post_init__(self) -> None:
+        if self.join is not None and self.genesis != GenesisSpec():
+            remedy = "remove it; `agentworld found -f` takes it for all"
+            raise InvalidField("a party makes no genesis", field="genesis", remedy=remedy)
+        if self.join is not None and self.restore is not None and (self.restore.height or self.restore.new_keys):
+            says = "one party cannot take the world back to a height or give it new keys"
+            raise InvalidField(says, field="restore", remedy="remove height and newKeys")
 
     @property
     def secrets(self) -> tuple[SecretEntry, ...]:

@@ -17,7 +17,7 @@ from agentworld_core.ids import is_peer_id
 from agentworld_core.manifests.fields import Parameter, marked, set_fields
 from agentworld_core.manifests.member_specs import MembershipKeySpec, ValidatorSpec
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Validator, World
-from agentworld_core.manifests.world_spec import FollowerSpec, GenesisSpec, WorldSpec
+from agentworld_core.manifests.world_spec import FollowerSpec, WorldSpec
 from agentworld_core.membership.directory import quorum_of
 from agentworld_core.membership.parties import address_of, party_named, party_of
 from agentworld_core.messages import MAX_MEMBERS, Directory, Parameters
@@ -376,9 +376,6 @@ def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKe
     if len(names) > 1 or any(key.spec.public_key for key in keys if key.name in names):
         says = "a party has one governance key, which its home keeps: it signs the rotations of all with it"
         yield InvalidField(says, field="spec.governance.keys", remedy="name one without publicKey, or none")
-    if world.spec.genesis != GenesisSpec():
-        says = "a party makes no genesis"
-        yield InvalidField(says, field="spec.genesis", remedy="remove it; `agentworld found -f` takes it for all")
 
 
 def _node_problems(world: World, nodes: list[NodePlan]) -> Iterator[InvalidField]:

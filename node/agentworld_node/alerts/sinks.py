@@ -72,7 +72,7 @@ class SinkFailed(NotAvailable):
 def sinks_of(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[str, Sink]:
     """Returns the sinks that a World names, or its log, by kind and number among their kind.
 
-    Pods that have a Lease can write Events.
+    Pods that know a Lease of their World can write Events.
     """
     sinks: dict[str, Sink] = {}
     kinds: Counter[str] = Counter()
@@ -88,7 +88,7 @@ def sinks_of(spec: DeliverySpec, *, secrets: Path, lease: LeaseConfig) -> dict[s
                 forgets=kind == "alertmanager",
             )
         else:
-            in_cluster = kind == "event" and lease.kind == "kubernetes"
+            in_cluster = kind == "event" and bool(lease.namespace)
             sinks[name] = Sink(send=functools.partial(_send_event, lease) if in_cluster else _send_log, address=kind)
     return sinks
 

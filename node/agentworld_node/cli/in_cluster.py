@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 import time
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -16,11 +18,15 @@ from agentworld_client.conditions import TRUE
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.judge import is_expected
 from agentworld_client.status import StorageSummary
-from agentworld_core.errors import AgentWorldError, NotAvailable, StateMismatch, TimedOut
+from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import read
 from agentworld_core.manifests.world_spec import UpdateStrategySpec
+from agentworld_core.membership.drafts import Draft, read_draft
+from agentworld_core.messages import Genesis
 from agentworld_core.planning.cluster import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.planning.roll import RESTARTED_AT, validators_wait
+from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.agents import status_of
 from agentworld_node.cli.app import Answer, Group, OutputOption, command
 from agentworld_node.cli.attendance import why_unattended
@@ -28,8 +34,10 @@ from agentworld_node.cli.auditing import GenesisHash, Region
 from agentworld_node.cli.commands import Output, print_line
 from agentworld_node.cli.kubectl import WORLDS, Kubectl
 from agentworld_node.cli.restoring import Bucket, Files, Height, Identity, Keys, NewKeys, lost_world
+from agentworld_node.cli.signing import confirm, write_draft
 from agentworld_node.cli.world_view import print_world
-from agentworld_node.local.state import MembershipKeyState, NodeState, RevocationState, WorldState
+from agentworld_node.input_files import read_file
+from agentworld_node.local.state import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 
 TRANSFER_SECONDS = 60.0
 LOOK_SECONDS = 1.0
@@ -152,6 +160,58 @@ def _what_a_roll_waits_for(spec: Mapping[str, Any], *, now_ms: int) -> str:
 
 
 @command(plugin)
+def sign(
+    world: Name = None,
+    document: Annotated[str, typer.Option("--document", help="Which of those that wait, as the World names it.")] = "",
+    filename: Annotated[Path | None, typer.Option("--filename", "-f", help="A document in a file, to hand in.")] = None,
+    namespace: Namespace = "",
+    context: Context = "",
+    output: OutputOption = Output.table,
+) -> Answer:
+    """Show a document of a shared world, and sign it with the governance key of your party.
+
+    The key is read from its Secret, and written nowhere. A file gets the signature too; one that is complete is only
+    handed in.
+    """
+    kubectl = Kubectl(namespace=namespace, context=context)
+    found = kubectl.world(world)
+    name = str(found["metadata"]["name"])
+    if "join" not in found["spec"]:
+        raise StateMismatch("is no party of a shared world", field="WORLD", value=name, remedy="see docs/governance.md")
+    waiting = kubectl.read("configmap", f"{name}-unsigned").get("binaryData") or {}
+    if filename is None and document not in waiting:
+        remedy = f"name {' or '.join(waiting)}" if waiting else "nothing waits; hand a file in with --filename"
+        raise NotFound("names no document that waits", field="--document", value=document or None, remedy=remedy)
+    data = read_file(filename) if filename else base64.b64decode(waiting[document])
+    draft = read_draft(data, file=str(filename or document))
+    if draft.lacks():
+        signer = _governance_key(kubectl, name, draft)
+        confirm(draft, output)
+        draft = draft.signed(signer)
+        if filename is not None:
+            write_draft(filename, draft)
+    patch = json.dumps({"binaryData": {draft.file_name: base64.b64encode(draft.encode()).decode()}})
+    kubectl.run("patch", "configmap", f"{name}-unsigned", "--type=merge", "--patch-file=/dev/stdin", given=patch)
+    facts = {"world": name, "document": draft.title, "missing": draft.missing()}
+    says = f"signatures that are missing: {draft.missing()}" if draft.lacks() else "enough have signed it"
+    if isinstance(draft.document, Genesis) and not draft.lacks():
+        facts["genesis_hash"] = genesis_hash(draft.document)
+        says += f"; spec.join.genesisHash is {facts['genesis_hash']}"
+    return Answer(facts, lambda: print_line(f"{name} has {draft.title}; {says}"))
+
+
+def _governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer:
+    """Returns the key of a World whose signature a document lacks."""
+    wanted = [key.key_id for lack in draft.lacks() for key in lack.keys]
+    selector = f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component=membership-key"
+    for secret in kubectl.read("secrets", selector)["items"]:
+        data = {entry: base64.b64decode(value) for entry, value in (secret.get("data") or {}).items()}
+        if data.get("key-id", b"").decode(errors="replace").strip() in wanted and "private.pem" in data:
+            return Ed25519Signer.from_pem(data["private.pem"], field=f"Secret {secret['metadata']['name']}")
+    raise Unauthorized(f"{draft.title} lacks no signature that {world} can give", remedy=f"it needs {draft.missing()}")
+
+
+@command(plugin)
 async def restore(
     bucket: Bucket = None,
     filename: Files = None,
@@ -258,9 +318,14 @@ def state_of(
     if unattended:
         from_then = ". All but what runs is shown as it was then" if status else ""
         said = {f"OperatorGone: {unattended}{from_then}": None, **said}
+    party = str(world["metadata"]["name"]) if "join" in world["spec"] else ""
+    ready = len(voting) if unattended else counts.get("ready") or 0
+    present, _, total = counts.get("votes", f"{ready}/{counts.get('desired') or 0}").partition("/")
     return WorldState(
+        party=party,
+        others=tuple(_other_party(row) for row in status.get("parties") or () if row["name"] != party),
         world=str(world["metadata"]["name"]),
-        world_id=str(world["metadata"]["name"]),
+        world_id=str(world["spec"].get("worldId") or world["metadata"]["name"]),
         genesis_hash=status.get("genesisHash", ""),
         gateway=(status.get("endpoints") or {}).get("gateway", ""),
         data="",
@@ -271,8 +336,8 @@ def state_of(
         writer="" if unattended and sequencer.get("holder") not in voting else sequencer.get("holder", ""),
         term=sequencer.get("term") or 0,
         epoch=(status.get("directory") or {}).get("epoch") or 0,
-        voting=len(voting) if unattended else counts.get("ready") or 0,
-        members=counts.get("desired") or 0,
+        voting=int(present),
+        members=int(total),
         tolerates=counts.get("tolerates") or 0,
         nodes=(
             *nodes,
@@ -290,6 +355,13 @@ def state_of(
         notes=tuple(note for note in notes if note not in said),
         conditions=tuple(_conditions(world)),
     )
+
+
+def _other_party(row: Mapping[str, Any]) -> MemberState:
+    """Returns the members of another party in one row, as the status has them."""
+    names, phase = ", ".join(row["members"]), "Voting" if row["present"] == row["weight"] else "Away"
+    seen = {"party": row["name"], "weight": row["weight"], "height": row["height"]}
+    return MemberState(node_id=names, phase=phase, address="", **seen)
 
 
 _NEEDS_POD = ("Starting", "Syncing", "Lagging", "Voting", "Serving")

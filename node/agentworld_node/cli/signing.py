@@ -200,13 +200,18 @@ def sign(
     """
     draft = _read(file)
     signers = [key_files.load(key)] if key else _keys_here(draft, file[0])
+    confirm(draft, output)
+    draft = functools.reduce(Draft.signed, signers, draft)
+    write_draft(file[0], draft)
+    return _answer(draft, file[0], "signed")
+
+
+def confirm(draft: Draft, output: Output) -> None:
+    """Shows people what they are to sign, and asks them at a terminal."""
     if output is not Output.json:
         _explain(draft)
         if sys.stdin.isatty() and not typer.confirm("Sign it?"):
             raise typer.Exit(FAILED)
-    draft = functools.reduce(Draft.signed, signers, draft)
-    _write(file[0], draft)
-    return _answer(draft, file[0], "signed")
 
 
 def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
@@ -247,7 +252,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     place = file[0] if folder is None else _unsigned(folder) / draft.file_name
     if place.exists() and place not in file:
         draft = _read([*file, place])
-    _write(place, draft)
+    write_draft(place, draft)
     return _answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
 
 
@@ -273,7 +278,8 @@ def _read(files: Sequence[Path]) -> Draft:
     return first
 
 
-def _write(path: Path, draft: Draft) -> None:
+def write_draft(path: Path, draft: Draft) -> None:
+    """Writes a document into a file; InvalidField where that fails."""
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         write_whole(path, draft.encode(), mode=0o600)
@@ -284,7 +290,7 @@ def _write(path: Path, draft: Draft) -> None:
 def prepared(draft: Draft, out: Path | None) -> Answer:
     """Writes a document that is to be signed, and returns what to do with it."""
     path = out or Path(draft.file_name)
-    _write(path, draft)
+    write_draft(path, draft)
     return _answer(draft, path, "prepared")
 
 

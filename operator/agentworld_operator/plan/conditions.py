@@ -30,6 +30,8 @@ def _in_cluster(facts: WorldFacts) -> Iterator[Condition]:
         yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{says}. It is looked at again every few seconds")
     if facts.obstacle and facts.obstacle[0] == reasons.STARTING:
         yield false(reasons.INITIALIZED, *facts.obstacle)
+    if facts.next_step:
+        yield false(reasons.INITIALIZED, reasons.WAITING_FOR_GENESIS, facts.next_step)
     if facts.transfer:
         yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer)
     for reason, message in _obstacles(facts):

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from agentworld_client import conditions as reasons
 from agentworld_client.judge import Situation
-from agentworld_client.status import CONTINUE_AT, Head, StorageSummary, reached_height
+from agentworld_client.status import CONTINUE_AT, Head, NodeStatus, StorageSummary, have_all, reached_height
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Metadata, Validator
-from agentworld_core.membership.directory import is_quorum
+from agentworld_core.membership.directory import is_quorum, is_shared
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Equivocation
 from agentworld_core.planning.cluster import IMPLIED_LABEL, NodePlan
@@ -72,6 +72,28 @@ class WorldFacts(Situation):
     """Proofs that validators voted twice, checked, by their content ids."""
     saved: int | None = None
     """How far the bucket is, where no node is left that says it."""
+    card: str = ""
+    """Who a party is, for the others."""
+    next_step: str = ""
+    """What a party without a genesis waits for, and what a person does about it."""
+
+    @property
+    def present_elsewhere(self) -> list[str]:
+        """The members of other parties that can vote."""
+        return [name for name in self.present if name in self.membership.elsewhere]
+
+    @property
+    def is_kept_elsewhere(self) -> bool:
+        """True when a member of another party is in step that keeps all blocks."""
+        members = self.directory.members if self.directory is not None else ()
+        return any("storage" in member.roles and member.member_id in self.present_elsewhere for member in members)
+
+    def have_all(self, statuses: Sequence[NodeStatus]) -> bool:
+        """True when these nodes, with the other parties, are enough to vote, and one of them holds all blocks."""
+        directory = self.membership.in_force
+        able = [*self.present_elsewhere, *(item.node_id for item in statuses if item.in_sync and item.voting)]
+        with_others = directory is not None and self.is_kept_elsewhere and is_quorum(directory, able)
+        return with_others or have_all(directory, statuses)
 
     @property
     def storage(self) -> StorageSummary:
@@ -107,6 +129,8 @@ class WorldFacts(Situation):
 
     def how_to_sign(self, draft: Draft) -> str:
         world, file = self.topology.world.metadata, draft.file_name
+        if self.topology.party:
+            return f"kubectl agentworld sign {world.name} -n {world.namespace} --document {file}"
         place, entry = f"configmap {names.unsigned_config(world.name)}", file.replace(".", r"\.")
         return (
             f"kubectl -n {world.namespace} get {place} -o jsonpath='{{.binaryData.{entry}}}' | base64 -d > {file};"
@@ -131,7 +155,7 @@ class WorldFacts(Situation):
     @property
     def head(self) -> Head | None:
         """The highest head that a quorum of the members has reached, None while too few answer. One alone may lie."""
-        height = reached_height(self.statuses.values(), self.directory)
+        height = head_height(self.statuses.values(), self.directory)
         return next((status.head for status in self.statuses.values() if status.head.height == height), None)
 
     @property
@@ -141,7 +165,7 @@ class WorldFacts(Situation):
 
     def lease_trouble(self) -> tuple[str, str] | None:
         """Returns reason and message of what somebody has done to the Lease, or nobody does; None when all is well."""
-        if self.directory is None:
+        if self.directory is None or self.topology.party:
             return None
         (holder, term), (last, last_term) = self.writer, self.last_writer
         # A validator that has just left may hold the Lease for a moment.
@@ -173,6 +197,13 @@ class WorldFacts(Situation):
         renewed_ms = milliseconds_of(((self.lease or {}).get("spec") or {}).get("renewTime"))
         since_ms = max([renewed_ms, *(self.now_ms - status.uptime_ms for status in able)])
         return is_quorum(directory, [status.node_id for status in able]) and self.now_ms - since_ms > FORSAKEN_MS
+
+
+def head_height(statuses: Iterable[NodeStatus], directory: Directory | None) -> int:
+    """Returns the height that a world has reached; a party is no quorum, and has only its own nodes to believe."""
+    if directory is not None and is_shared(directory):
+        return max((status.head.height for status in statuses), default=0)
+    return reached_height(statuses, directory)
 
 
 # Validators and MembershipKeys implied by a World.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from agentworld_core.codec import decode
@@ -47,12 +47,12 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
         # All addresses, those of IPv6 too. Another spelling would make every pod that runs look outdated.
         p2p_host="0.0.0.0",  # noqa: S104 - the pod's own network
         p2p_port=world.spec.network.port,
-        announce=(_peer_address(topology, node, world.spec.network.port),),
+        announce=(node.address or _peer_address(topology, node, world.spec.network.port),),
         http_host="0.0.0.0",  # noqa: S104
         http_port=HTTP_PORT,
         lease=dataclasses.replace(
             settings.lease,
-            kind="kubernetes",
+            kind="none" if topology.party else "kubernetes",
             namespace=world.metadata.namespace,
             name=objects.sequencer_lease(world.name),
             heartbeat_name=node.name,
@@ -100,11 +100,13 @@ def _json(document: object) -> str:
     return json.dumps(document, indent=2, sort_keys=True) + "\n"
 
 
-def peers_document(topology: Topology, peer_ids: Mapping[str, str], peer_ports: Mapping[str, int]) -> str:
+def peers_document(
+    topology: Topology, peer_ids: Mapping[str, str], peer_ports: Mapping[str, int], elsewhere: Sequence[Object] = ()
+) -> str:
     """Returns the list of all validators whose identity is known, with the addresses under which peers find them.
 
     ``peer_ports`` are those that pods were made with. A changed port counts for a pod when its container starts again,
-    which may be before the pod is replaced; so until then both are listed.
+    which may be before the pod is replaced; so until then both are listed. ``elsewhere`` are the rows of other parties.
     """
     port = topology.world.spec.network.port
     rows = [
@@ -120,7 +122,7 @@ def peers_document(topology: Topology, peer_ids: Mapping[str, str], peer_ports: 
         for node in topology.nodes
         if node.kind == "validator" and node.name in peer_ids
     ]
-    return _json(rows)
+    return _json([*rows, *elsewhere])
 
 
 def node_config_map(
@@ -132,6 +134,7 @@ def node_config_map(
     sealed: SealedKeys | None = None,
     restored: RestoreSpec | None = None,
     renewal: Renewal | None = None,
+    elsewhere: Sequence[Object] = (),
 ) -> Object:
     """Returns the ConfigMap with one file for each node, the list of peers, and what all nodes follow.
 
@@ -151,7 +154,7 @@ def node_config_map(
         renewal=renewal or Renewal(),
     )
     data = {
-        PEERS_FILE: peers_document(topology, peer_ids, peer_ports),
+        PEERS_FILE: peers_document(topology, peer_ids, peer_ports, elsewhere),
         SETTINGS_FILE: _json(settings.to_dict()),
     }
     for node in topology.nodes:

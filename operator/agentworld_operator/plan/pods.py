@@ -171,6 +171,26 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     }
 
 
+def genesis_pod(topology: Topology, image: Image) -> Object:
+    """Returns the observer that gets the genesis of a shared world from its peers; it is placed as a gateway is."""
+    world, join, template = topology.world, topology.world.spec.join, topology.world.spec.gateway.template
+    assert join is not None
+    args = ["observe", f"--world={world.spec.world_id}", f"--genesis-hash={join.genesis_hash}", "--host=0.0.0.0"]
+    args += [f"--port={files.HTTP_PORT}", *(f"--peer={peer}" for peer in join.peers)]
+    container = _container(topology, image, template, "node", args)
+    container["terminationMessagePolicy"] = "FallbackToLogsOnError"
+    # It answers once it has the genesis; each try before that counts as one that has not started.
+    container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
+    container["startupProbe"] = _probe("/livez", period=2, failures=150)
+    container["volumeMounts"] = [mount for mount in _mounts() if mount["name"] == "tmp"]
+    spec = {"hostname": "genesis", "containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]}
+    spec |= _common(topology, template, "genesis", image)
+    meta = metadata(world.metadata, objects.genesis_pod(world.name), component="genesis")
+    meta["labels"] |= NO_MESH_LABELS
+    meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS, TEMPLATE_HASH: digest_of(spec)}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}
+
+
 def template_hash(topology: Topology, node: NodePlan, image: Image) -> str:
     """Returns a hash of what a person can change about a pod, and of the image, which a new chart may change."""
     validator = topology.validator(node.name)

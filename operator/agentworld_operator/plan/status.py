@@ -14,6 +14,7 @@ from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
 from agentworld_core.manifests.statuses import ValidatorStatus, WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
+from agentworld_core.membership.parties import parties
 from agentworld_core.messages import Equivocation
 from agentworld_core.planning.cluster import NodePlan
 from agentworld_core.signing import unsigned_id
@@ -45,6 +46,8 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "head": _head(facts, before.get("head") or {}),
             "sequencer": _sequencer(facts),
             "validators": _validators(facts),
+            "card": facts.card,
+            "parties": _parties(facts, before.get("parties") or []),
             "selector": ",".join(f"{key}={value}" for key, value in sorted(selector(world.name, "validator").items())),
             "directory": _directory(facts, before.get("directory") or {}),
             "revocations": _revocations(facts),
@@ -119,6 +122,8 @@ def _head(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _sequencer(facts: WorldFacts) -> dict[str, Any]:
+    if facts.topology.party:
+        return {}
     holder, term = facts.writer
     trouble = facts.lease_trouble()
     return {
@@ -133,14 +138,40 @@ def _validators(facts: WorldFacts) -> dict[str, Any]:
     topology, members = facts.topology, facts.topology.members
     desired, ready = len(members), len([node for node in members if facts.is_ready(node)])
     planned = quorum_of(sum(node.weight for node in members), topology.world.spec.consensus.fault_model)
-    return {
+    found = {
         "desired": desired,
         "ready": ready,
         "inSync": len([node for node in members if node.name in facts.statuses and facts.statuses[node.name].in_sync]),
         "quorum": planned if facts.directory is None else quorum_weight(facts.directory),
-        "tolerates": topology.tolerates,
+        "tolerates": facts.tolerates,
         "summary": f"{ready}/{desired}",
     }
+    if not topology.party:
+        return found
+    if facts.directory is None:
+        return {name: value for name, value in found.items() if name not in ("quorum", "tolerates")}
+    weights = {member.member_id: member.weight for member in facts.directory.members}
+    return {**found, "votes": f"{sum(weights.get(name, 0) for name in facts.present)}/{sum(weights.values())}"}
+
+
+def _parties(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
+    """Returns a row for each party, as the nodes of this one see it; while none does, nobody is known to be there."""
+    directory = facts.membership.in_force
+    if directory is None or not facts.topology.party:
+        return [{**row, "present": 0} for row in before]
+    seen = [(item.node_id, item.height) for status in facts.statuses.values() for item in status.members]
+    seen += [(status.node_id, status.head.height) for status in facts.statuses.values()]
+    heights = dict(sorted(seen))  # of each the greatest
+    return [
+        {
+            "name": name,
+            "members": [member.member_id for member in members],
+            "weight": sum(member.weight for member in members),
+            "present": sum(member.weight for member in members if member.member_id in facts.present),
+            "height": max(heights.get(member.member_id, 0) for member in members),
+        }
+        for name, members in sorted(parties(directory).items())
+    ]
 
 
 def _directory(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -368,6 +399,8 @@ def _member(facts: WorldFacts, node: NodePlan) -> Condition:
         return true(kind)
     if node.leaving:
         return false(kind, reasons.VALIDATOR_LEFT, "it has left")
+    if facts.topology.party:
+        return false(kind, reasons.JOINING, "it votes once enough parties have signed that it is admitted")
     return false(kind, reasons.JOINING, "the others take it in once it is in sync")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from agentworld_client.status import NodeStatus, have_all
+from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_operator.plan.facts import WorldFacts
@@ -57,7 +57,7 @@ def _way_out(facts: WorldFacts, pod: PodFacts) -> str:
     """
     others = {node.name: facts.statuses[node.name] for node in facts.validators if node.name in facts.statuses}
     others.pop(pod.name, None)
-    if have_all(facts.membership.in_force, [*others.values()]):
+    if facts.have_all([*others.values()]):
         return "After five minutes it begins with an empty volume by itself, as the others have all blocks"
     staying = [node.name for node in facts.topology.staying]
     keeper = next(

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import json
 
 from agentworld_client import conditions as reasons
-from agentworld_client.status import have_all
 from agentworld_core.manifests.fields import set_fields
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.membership.parties import party_named
+from agentworld_core.planning.cluster import NodePlan, peers_elsewhere
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_operator.plan import files, services
@@ -96,13 +98,12 @@ async def _note_reached(here: Pass, facts: WorldFacts) -> None:
 
 
 async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
-    """Makes what all nodes share: configuration, Services, access, Leases, policies.
-
-    A writer's Lease that was deleted is made again with the last term that is known, so that terms only grow.
-    """
+    """Makes what all nodes share: configuration, Services, access, Leases, policies."""
     applier, topology, settings, membership = here.applier, here.topology, here.context.settings, facts.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
+    before = (applier.our("ConfigMap", objects.node_config(here.world.name)) or {}).get("data") or {}
+    elsewhere = _elsewhere(facts, before.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
         membership.peer_ids,
@@ -111,14 +112,15 @@ async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
         sealed=sealed_keys(here, genesis_hash=facts.genesis_hash),
         restored=here.restored,
         renewal=here.renewal,
+        elsewhere=elsewhere,
     )
     # Pods whose Validator was deleted run on until they have left, and their containers may start again.
     leaving = orphans(here)
-    before = (applier.our("ConfigMap", name_of(config)) or {}).get("data") or {}
     config["data"].update({f"{name}.json": before[f"{name}.json"] for name in leaving if f"{name}.json" in before})
     desired = [
         config,
         services.peers_service(topology),
+        *services.validator_services(topology),
         *(services.follower_service(topology, kind) for kind in services.follower_kinds(topology)),
         *services.network_policies(
             topology,
@@ -127,6 +129,7 @@ async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
             readers=settings.node_readers,
             sinks=sinks.egress,
             peer_ports=peer_ports.values(),
+            elsewhere=[address for row in elsewhere for address in row["addresses"]],
         ),
     ]
     former = applier.our("Secret", objects.sinks_secret(here.world.name))
@@ -135,21 +138,44 @@ async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
     elif former is not None:
         await applier.remove(former)
     ready = [name for name, pod in applier.ours("Pod").items() if pod_facts(name, pod).ready]
-    budget = services.disruption_budget(topology, membership.in_force, ready)
+    budget = services.disruption_budget(topology, membership.in_force, ready, present=facts.present)
     desired += [budget] if budget else []
     for node in here.validators.values():
         desired += services.node_access(topology, node)
     for obj in desired:
         await applier.ensure(obj)
+    await _ensure_leases(here, facts, keep=desired)
+
+
+def _elsewhere(facts: WorldFacts, before: str) -> list[Object]:
+    """Returns the peers at other parties; while no node knows the members, those of the list from before stay."""
+    topology, directory = facts.topology, facts.membership.in_force
+    if not topology.party or facts.genesis is None:
+        return []
+    rows = peers_elsewhere(topology, directory or facts.genesis.directory)
+    with contextlib.suppress(ValueError, TypeError, AttributeError):  # a list that was damaged is made again
+        known = [row for row in json.loads(before) if party_named(row.get("node_id", "")) not in ("", topology.party)]
+        if known and directory is None:
+            return [*known, *(row for row in rows if not row["peer_id"])]
+    return rows
+
+
+async def _ensure_leases(here: Pass, facts: WorldFacts, *, keep: list[Object]) -> None:
+    """Makes the Leases, and takes away all else that nodes share and need no more.
+
+    A writer's Lease that was deleted is made again with the last term that is known, so that terms only grow.
+    """
+    applier, leaving = here.applier, orphans(here)
     terms = [max(status.writer_term, status.head.term) for status in facts.statuses.values()]
     last_term, had_lease = max([*terms, facts.last_writer[1]]), here.lease is not None
-    leases = services.leases(topology, last_term=last_term)
+    leases = services.leases(here.topology, last_term=last_term)
     for obj in leases:
         await applier.create(obj)
-    keep = [(obj["kind"], name_of(obj)) for obj in (*desired, *leases)]
+    wanted = [(obj["kind"], name_of(obj)) for obj in (*keep, *leases)]
     kept = [*leaving, *(objects.redelivery_lease(here.world.name, name) for name in leaving)]
+    kept += [objects.validator_service(name) for name in leaving]
     for kind in _PRUNED:
-        await applier.remove_others(kind, [*kept, *(name for other, name in keep if other == kind)])
+        await applier.remove_others(kind, [*kept, *(name for other, name in wanted if other == kind)])
     if last_term > 0 and not had_lease and here.lease is not None:
         says = f"Lease {name_of(here.lease)} was deleted and is made again; a validator takes it in a term above"
         await tell(here, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
@@ -165,7 +191,7 @@ async def _ensure_nodes(here: Pass, facts: WorldFacts) -> WorldFacts:
     for name, node in here.validators.items():
         if _should_run(facts, node):
             others = [status for other, status in facts.statuses.items() if other != name]
-            others_have_all = have_all(facts.membership.in_force, others)
+            others_have_all = facts.have_all(others)
             volumes[name] = await ensure_volume(here, node, facts.statuses.get(name), others_have_all=others_have_all)
             if await _ensure_pod(here, node, claim=volumes[name].claim, shared=shared):
                 outdated.append(name)

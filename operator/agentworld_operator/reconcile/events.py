@@ -47,6 +47,7 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     if degraded.get("status") == TRUE and degraded.get("reason") not in quiet:
         yield EventRecord(str(degraded.get("reason")), str(degraded.get("message")), type=WARNING)
     yield from _writer(before, status)
+    yield from _parties(before, status, own=name_of(stored))
     yield from _revocations(before, status)
     yield from _alerts(before, status)
 
@@ -98,6 +99,22 @@ def _writer(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[Ev
         return  # A term without a valid holder: see the condition Degraded.
     if new.get("holder") and (new.get("holder"), new.get("term")) != (old.get("holder"), old.get("term")):
         yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the writer (term {new.get('term')})")
+
+
+def _parties(before: Mapping[str, Any], status: Mapping[str, Any], *, own: str) -> Iterator[EventRecord]:
+    """Yields what became of the members of other parties; of a party's own their Validators tell."""
+    old, new = (
+        [name for row in item.get("parties") or [] if row["name"] != own for name in row["members"]]
+        for item in (before, status)
+    )
+    for name in (name for name in new if old and name not in old):
+        yield EventRecord(reasons.VALIDATOR_JOINED, f"{name}, of another party, is a member of the directory")
+    for name in (name for name in old if name not in new):
+        yield EventRecord(reasons.VALIDATOR_LEFT, f"{name}, of another party, has left the directory")
+    known = [row.get("hash") for row in before.get("evidence") or []]
+    for row in (row for row in status.get("evidence") or [] if row["hash"] not in known and row["validator"] in new):
+        says = f"{row['validator']}, of another party, signed twice at height {row['height']} (evidence {row['hash']})"
+        yield EventRecord(reasons.EQUIVOCATION, says, type=WARNING)
 
 
 def _revocations(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:

@@ -31,6 +31,7 @@ from agentworld_core.planning.genesis import (
 from agentworld_core.world.modules.genesis_modules import check_size
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files
+from agentworld_operator.reconcile.joining import check_party, end_search, find_genesis
 from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, files_of, name_of
@@ -70,17 +71,26 @@ class GenesisResult:
     """A ConfigMap that is gone or damaged, by resource."""
     unsigned: tuple[Draft, ...] = ()
     """The genesis while it lacks signatures."""
+    next_step: str = ""
+    """What a party waits for."""
 
 
 async def ensure_genesis(here: Pass, *, acting: bool) -> GenesisResult:
     """Returns the genesis: as stored, made when the world begins, or recovered from its nodes."""
     live = here.genesis
     if live is not None:
+        if acting:
+            await end_search(here)
         waiting = await _renew(here) if acting else None
         return _known(here, live) if waiting is None else GenesisResult(unsigned=(waiting,))
     if not acting:
         return GenesisResult()
-    return await (_recover(here) if here.has_begun else _make(here))
+    if not here.topology.party:
+        return await (_recover(here) if here.has_begun else _make(here))
+    if here.has_begun and (recovered := await _recover(here)).genesis is not None:
+        return recovered
+    found = await find_genesis(here)
+    return GenesisResult(next_step=found) if isinstance(found, str) else await _store(here, found)
 
 
 async def _renew(here: Pass) -> Draft | None:
@@ -142,6 +152,12 @@ def _known(here: Pass, live: Object) -> GenesisResult:
     known_hash = here.status.get("genesisHash")
     if result.genesis is not None and known_hash and known_hash != content_id(encode(result.genesis)):
         return _not_ours(live, _other_than(known_hash))
+    try:
+        if result.genesis is not None:
+            check_party(here, result.genesis)
+    except AgentWorldError as error:
+        problem = InvalidField(f"holds a genesis that this World may not run: {error}", remedy="correct spec.join")
+        return GenesisResult(lost={f"ConfigMap {name_of(live)}": problem})
     return result
 
 
@@ -149,6 +165,9 @@ def _check(here: Pass, found: Genesis) -> None:
     """Raises unless the genesis is the known one, or at least signed by keys that we hold."""
     if found.world_id != here.world.spec.world_id:
         raise InvalidField("is of another world", field="world_id", value=found.world_id)
+    check_party(here, found)
+    if here.topology.party:
+        return
     if known_hash := here.status.get("genesisHash"):
         if known_hash != content_id(encode(found)):
             raise _other_than(known_hash)

@@ -49,6 +49,7 @@ class KubernetesHome:
         self._context = context
         self._applier = applier
         self._world = topology.world.metadata
+        self._is_party = bool(topology.party)
         self._validators = {key.name: key.spec.validator for key in topology.keys}
         config = applier.our("ConfigMap", objects.membership_config(self._world.name)) or {}
         self._signing = {str(key): str(value) for key, value in (config.get("data") or {}).items()}
@@ -248,13 +249,16 @@ class KubernetesHome:
         return data_of(self._unsigned or {}, "binaryData")
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
-        """Leaves these documents alone in that ConfigMap; Conflict when it was written since it was read."""
+        """Leaves these documents alone in that ConfigMap; Conflict when it was written since it was read.
+
+        A party keeps it while it is empty: people hand in there what they have prepared.
+        """
         live = self._unsigned
         desired = documents_config_map(self._world, objects.unsigned_config(self._world.name), files)
         if live is None:
-            if files:
+            if files or self._is_party:
                 await self._applier.create(desired)
-        elif not files:
+        elif not (files or self._is_party):
             await self._applier.remove(live)
         elif self.unsigned() != files:
             gone = dict.fromkeys(live.get("binaryData") or {})

@@ -88,6 +88,7 @@ async def end_requests(here: Pass, facts: WorldFacts, departed: Sequence[str]) -
         await applier.remove_annotation(raw_world, CONTINUE_AT)
     leaving = [name for name, node in here.validators.items() if node.leaving]
     staying = [node.node_id for node in here.topology.members]
+    staying += facts.membership.elsewhere
     have_left = directory is not None and all(member.member_id in staying for member in directory.members)
     if have_left and (leaving or departed):
         raw_validators = here.snapshot.raw_validators

@@ -130,16 +130,19 @@ class Fingerprint(NamedTuple):
     """What nodes say, by what its change calls for: ``facts`` for a pass at once, ``heights`` for one before long."""
 
     facts: tuple[object, ...] = ()
-    heights: tuple[tuple[int, int], ...] = ()
+    heights: tuple[tuple[int, ...], ...] = ()
 
 
 def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
     """Returns what, when it changes, calls for another pass."""
     peers = {status.peer_id for status in statuses.values()}
+    own = {status.node_id for status in statuses.values()}
+    others = {name: [item for item in status.members if item.node_id not in own] for name, status in statuses.items()}
     facts = tuple(
         (
             name,
             peers.intersection(status.connected_peers),
+            [(item.node_id, item.connected, item.in_step) for item in others[name]],
             status.node_id,
             status.head.height > 0,
             status.directory,
@@ -161,8 +164,21 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
         )
         for name, status in sorted(statuses.items())
     )
-    heights = ((status.head.height, status.bucket_height) for _, status in sorted(statuses.items()))
+    heights = (
+        (status.head.height, status.bucket_height, *(item.height for item in others[name]))
+        for name, status in sorted(statuses.items())
+    )
     return Fingerprint(facts, tuple(heights))
+
+
+async def has_drafts(context: Context, pods: Iterable[PodFacts]) -> bool:
+    """True when one of these nodes has heard of a document that waits for signatures."""
+    for pod in pods:
+        try:
+            return bool(await context.nodes(pod.address).drafts())
+        except AgentWorldError as error:
+            log.debug("the documents that wait at pod %s: %s", pod.name, error)
+    return False
 
 
 async def proven_evidence(here: Pass, genesis: Genesis, statuses: Mapping[str, NodeStatus]) -> dict[str, Equivocation]:

@@ -74,7 +74,11 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
 
 def _only_counts(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
     """True when a status differs from the stored one in nothing but how many blocks there are."""
-    patch = merge_patch(context.reported.seen(stored).get("status") or {}, status)
+    before = context.reported.seen(stored).get("status") or {}
+    patch = merge_patch(before, status)
+    old, new = ([{**row, "height": 0} for row in item.get("parties") or []] for item in (before, status))
+    if old == new and patch.pop("parties", None):
+        patch["head"] = None
     storage = patch.pop("storage", None) or {}
     changed = {*patch, *(f"storage.{name}" for name in storage)}
     return bool(changed) and _COUNTS.issuperset(changed)

@@ -9,7 +9,7 @@ from agentworld_client import conditions as reasons
 from agentworld_client.conditions import listing
 from agentworld_core.membership.directory import find_member, is_quorum
 from agentworld_core.planning.cluster import NodePlan
-from agentworld_core.planning.roll import RollNode, RollStep, hold_of, next_step
+from agentworld_core.planning.roll import RollNode, RollStep, hold_of, next_step, wait_for_others
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_state import IN_PLACE, claim_of, is_rolling, is_seen, replaces_in_place
 from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of, template_hash
@@ -73,11 +73,20 @@ async def roll(here: Pass, facts: WorldFacts) -> WorldFacts:
         waits = await try_canary(here, node, pod, needed=_is_needed(facts, node))
         if waits:
             step = RollStep(waits=f"{node.name} {waits}", until_ms=here.now_ms + LATER_MS)
+        elif others := _wait_for_parties(facts, node):
+            step = others
         else:
             await here.applier.remove(pod)
             await remove_canaries(here, but=[name for name in facts.outdated if name != node.name])
     outdated = (*_deployments(facts, KEPT), *_deployments(facts, LATE), *facts.outdated)
     return dataclasses.replace(facts, roll=step, outdated=outdated)
+
+
+def _wait_for_parties(facts: WorldFacts, node: NodePlan) -> RollStep | None:
+    """Returns what the other parties ask of a validator that votes: that they can do without it, and its turn."""
+    if not facts.topology.party or facts.directory is None or not facts.can_vote(node):
+        return None
+    return wait_for_others(facts.directory, node.node_id, present=facts.present, now_ms=facts.now_ms)
 
 
 def _next(here: Pass, facts: WorldFacts) -> RollStep | None:
@@ -173,6 +182,7 @@ def _what_goes_with(here: Pass, facts: WorldFacts, node: NodePlan) -> str:
     others = [facts.statuses.get(other.name) for other in facts.validators if other.name != node.name]
     # A claim that is younger than the pod was made in the place of the one that the pod has mounted.
     is_kept = live is not None and not is_deleting(live) and (pod is None or _made_ms(live) <= _made_ms(pod))
+    is_kept = is_kept or facts.is_kept_elsewhere
     if not claim or is_kept or any(item and item.in_sync and item.is_holder for item in others):
         return ""
     says = f"would lose blocks that no other validator has: its volume {claim} is deleted once the pod ends"
@@ -223,6 +233,7 @@ def _decides_soon(facts: WorldFacts, node: NodePlan) -> bool:
 def _is_needed(facts: WorldFacts, node: NodePlan) -> bool:
     """True when the world stands still without a validator."""
     others = [other.node_id for other in facts.validators if other.name != node.name and facts.can_vote(other)]
+    others += facts.present_elsewhere
     return facts.directory is None or (facts.can_vote(node) and not is_quorum(facts.directory, others))
 
 

@@ -120,6 +120,8 @@ def _why_not(objects: list[Object], world: World) -> str:
     """Returns what is missing or does not fit, empty when the World can go on with the objects."""
     name = names.genesis_config(world.name)
     stored = _config_map(objects, name)
+    if world.spec.join is not None:
+        return ""  # Genesis and blocks come from the other parties, and they are the quorum.
     if stored is None:
         return (
             f"the world cannot go on yet: of what the annotation {ADOPT} names, ConfigMap {name} is not here. Restore"
@@ -179,7 +181,7 @@ def _advice(left: dict[str, list[Object]], world: World) -> str:
         f"{_counted(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete the"
         " former one for good"
     )
-    if genesis[uid] is None:
+    if genesis[uid] is None and world.spec.join is None:
         return (
             f"{says}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_FREE}. It has left {rest}"
         )

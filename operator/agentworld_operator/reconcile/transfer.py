@@ -73,6 +73,8 @@ async def drive_transfer(here: Pass, facts: WorldFacts) -> Transfer:
 
 async def _hand_over(here: Pass, facts: WorldFacts, wanted: str) -> Transfer:
     """Signs the transfer and has the holder carry it out, or else one other node, which may know better who writes."""
+    if here.topology.party:
+        raise _Refused("a shared world has no writer, its members propose in turn")
     target, directory = _target(here, wanted), facts.directory
     if directory is None:
         return Transfer(waits=f"the writer lease is to go to {target}: no node answers")

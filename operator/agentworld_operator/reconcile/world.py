@@ -12,7 +12,8 @@ from collections.abc import Mapping
 
 from agentworld_client import conditions as reasons
 from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
-from agentworld_client.status import height_to_have, reached_height
+from agentworld_client.party import card_of
+from agentworld_client.status import height_to_have
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass
@@ -21,9 +22,9 @@ from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import find_member
 from agentworld_core.planning.cluster import IMPLIED_LABEL, plan_world
 from agentworld_core.planning.membership import why_it_stalls
-from agentworld_operator.plan.facts import WorldFacts, writer_of
+from agentworld_operator.plan.facts import WorldFacts, head_height, writer_of
 from agentworld_operator.plan.pod_state import FULL_QUOTA, RESTART_MS, PodFacts, is_restarting, pod_facts, refusal_of
-from agentworld_operator.plan.services import peer_address
+from agentworld_operator.plan.services import peer_address, with_addresses, without_address
 from agentworld_operator.plan.sinks import Reference, plan_sinks, references
 from agentworld_operator.plan.volumes import with_ways_out
 from agentworld_operator.reconcile import read
@@ -74,18 +75,21 @@ class Outcome:
     """Revoked keys that some node has not confirmed."""
     outdated: int = 0
     """What has yet to be replaced after a change: validators, and the Deployments of gateways and observers."""
+    is_party: bool = False
 
 
 async def has_news(context: Context, outcome: Outcome, *, blocks: bool = True) -> bool:
     """True when nodes say something else than in a pass, or an object that the World names has changed since.
 
-    That they have more ``blocks`` may count or not.
+    That they have more ``blocks`` may count or not. For a party each document that others offer is news.
     """
     statuses, named = await asyncio.gather(
         read.poll(context, outcome.pods), read.read_named(context.kube, outcome.named)
     )
     said, before = read.fingerprint(statuses), outcome.fingerprint
-    return said.facts != before.facts or named != outcome.named or (blocks and said != before)
+    if said.facts != before.facts or named != outcome.named or (blocks and said != before):
+        return True
+    return outcome.is_party and await read.has_drafts(context, [pod for pod in outcome.pods if pod.name in statuses])
 
 
 async def reconcile_world(context: Context, namespace: str, name: str) -> Outcome:
@@ -100,12 +104,14 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
     context.forget_gone(snapshot)
     applier = Applier(context.kube, metadata_of(raw), snapshot.children, context.settled)
     # Also of a World that is paused or invalid: a person may delete it in the next moment.
-    retain = has_begun(applier, raw) and (raw.get("spec") or {}).get("deletionPolicy") != "Delete"
+    # Others may count on the keys of a party as soon as it shows its card.
+    spec = raw.get("spec") or {}
+    retain = (has_begun(applier, raw) or "join" in spec) and spec.get("deletionPolicy") != "Delete"
     await applier.set_owners(retain=retain)
     if snapshot.world is None or snapshot.invalid:
         await report_invalid(context, snapshot)
         return Outcome(trouble=reasons.INVALID_SPEC)
-    topology = plan_world(snapshot.world, snapshot.validators, snapshot.keys)
+    topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.ours("Service"))
     here = Pass(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
     # What a former World has left for this one, or a bucket has.
     succession = await succeed(here)
@@ -135,6 +141,8 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
         missing_secrets=sinks.missing,
         obstacle=succession.obstacle,
         ignored=succession.ignored,
+        card=_card(here),
+        next_step=founding.next_step,
     )
     # 3. The objects of the cluster, and what people have asked nodes for.
     transfer = Transfer()
@@ -167,7 +175,16 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
         pods=tuple(here.home.pods.values()),
         fingerprint=read.fingerprint(facts.statuses),
         named=named,
+        is_party=bool(here.topology.party),
     )
+
+
+def _card(here: Pass) -> str:
+    """Returns the card of a party, empty while a key, an identity or an address is to come."""
+    if not here.topology.party or without_address(here.topology):
+        return ""
+    card = card_of(here.home, here.topology, here.home.identities)
+    return "" if card is None else card.text()
 
 
 async def _make_first_keys(here: Pass, *, acting: bool) -> dict[str, InvalidField]:
@@ -217,7 +234,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
     if membership.directory is not None:
         context.membership[genesis_hash] = membership
     # The greatest height that the world is known to have had, or the one that a person is content with.
-    known = max(reached_height(statuses.values(), membership.directory), noted, here.stored_height if noted else 0)
+    known = max(head_height(statuses.values(), membership.directory), noted, here.stored_height if noted else 0)
     writer = here.status.get("sequencer") or {}
     return WorldFacts(
         topology=here.topology,
@@ -265,6 +282,7 @@ async def _renew_identities(here: Pass, facts: WorldFacts) -> dict[str, InvalidF
     known = {**peer_ids, **{name: status.peer_id for name, status in facts.statuses.items()}}
     running = {node.node_id: known.get(node.name) for node in here.topology.nodes}
     heard = [item.member_id for item in directory.members if running.get(item.member_id) == item.peer_id]
+    heard += facts.present_elsewhere
     for name, node in here.validators.items():
         member, stored = find_member(directory, node.node_id), peer_ids.get(name)
         if stored and (may_have_changed or member is None or member.peer_id == stored):
@@ -297,7 +315,10 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
         facts,
         followers=tuple(name for name, pod in sorted({**gateways, **observers}.items()) if pod.exists),
         serves_clients=any(pod.ready for pod in gateways.values()),
-        comparer=writer_of(leases.get(objects.reconcile_lease(world.name)))[0],
+        # The validators of a party hold no Lease, and each compares for itself.
+        comparer=here.topology.members[0].node_id
+        if here.topology.party and here.topology.members
+        else writer_of(leases.get(objects.reconcile_lease(world.name)))[0],
         restarting=[pod.name for pod in pods.values() if is_restarting(pod, now_ms=here.now_ms)],
         pods=pods,
         gateways=gateways,
@@ -338,11 +359,16 @@ def _refused(here: Pass) -> tuple[str, ...]:
     return tuple(f"{text} (made from {template})" if template else text for text, template in found)
 
 
+def _fetches(here: Pass) -> bool:
+    """True while a pod fetches the genesis: nothing tells when it has."""
+    return here.applier.our("Pod", objects.genesis_pod(here.world.name)) is not None
+
+
 def _again(here: Pass, facts: WorldFacts) -> float | None:
     """Returns when to look again although nothing may tell us to."""
     if facts.membership.moved:
         return SOON_SECONDS
-    lacking = facts.wrong_keys or facts.wrong_modules or facts.unsigned
+    lacking = facts.wrong_keys or facts.wrong_modules or facts.unsigned or _fetches(here)
     if lacking or facts.obstacle or facts.foreign or facts.refused:
         return RETRY_SECONDS
     known = [*facts.membership.due_ms, facts.membership.refused_until_ms, *here.due_ms]

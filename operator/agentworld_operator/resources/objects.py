@@ -237,6 +237,16 @@ def genesis_config(world: str) -> str:
     return f"{world}-genesis"
 
 
+def genesis_pod(world: str) -> str:
+    """Returns the name of the pod that fetches the genesis of a shared world; no validator has a dot in its name."""
+    return f"{world}.genesis"
+
+
+def validator_service(validator: str) -> str:
+    """Returns the name of the Service by which other parties reach a validator."""
+    return f"{validator}-p2p"
+
+
 def node_config(world: str) -> str:
     """Returns the name of the ConfigMap with the nodes' configuration and their peers."""
     return f"{world}-config"

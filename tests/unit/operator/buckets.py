@@ -44,12 +44,13 @@ class Buckets:
     def at(self, prefix: str) -> MemoryStore:
         return self.stores.setdefault(prefix, MemoryStore())
 
-    def fill(self, prefix: str, before: Harness, *histories: tuple[str, int], epoch: int = 1) -> str:
+    def fill(self, prefix: str, before: Harness, *histories: tuple[str, int], epoch: int = 1, others: Any = ()) -> str:
         """Puts what nodes put there: blocks up to a height of each history, and the keys; returns the genesis hash."""
         genesis = encode(read_genesis(before.kube.read("ConfigMap", "aurora-genesis")))
         store, genesis_hash, rows = self.at(prefix), content_id(genesis), []
         store.put(f"{genesis_hash[:2]}/{genesis_hash}", genesis)
         held = {item.key_id: item for key in opened(before).keys.values() for item in key.signers.values()}
+        held |= {item.key_id: item for item in others}  # of other parties
         for history, last in histories:
             for height in range(len(rows) + 1, last + 1):
                 documents = a_block(before.nodes.chain[epoch - 1], held, height=height, history=history)

@@ -88,6 +88,11 @@ spec:
       description: Alerts that could not be delivered.
       format: int64
       priority: 1
+    - name: Votes
+      type: string
+      jsonPath: .status.validators.votes
+      description: In a shared world, the votes that can be given, of all parties.
+      priority: 1
     schema:
       openAPIV3Schema:
         description: 'A World is a deterministic, replayable world for agents: its validators, its writer, its gateway and
@@ -304,6 +309,25 @@ spec:
                       type: string
                       maxLength: 240
                       pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$
+                  service:
+                    description: On Kubernetes, the Service of each validator, to which its address is to lead. A validator
+                      without an address gets that of its load balancer.
+                    type: object
+                    properties:
+                      type:
+                        description: Type of the Services. With NodePort the port of an address is the node port.
+                        type: string
+                        maxLength: 32
+                        enum: [ClusterIP, NodePort, LoadBalancer]
+                        default: LoadBalancer
+                      annotations:
+                        description: Annotations of the Services.
+                        type: object
+                        maxProperties: 32
+                        additionalProperties:
+                          type: string
+                          maxLength: 4096
+                    default: {}
               validators:
                 description: The validators that the operator makes.
                 type: object
@@ -3947,6 +3971,58 @@ spec:
                     description: Ready and desired in one word, such as 3/4.
                     type: string
                     maxLength: 16
+                  votes:
+                    description: In a shared world, the weight that can vote and that of all parties, such as 3/4. There quorum
+                      and tolerates are of the whole world too, and the other fields of this party.
+                    type: string
+                    maxLength: 48
+              card:
+                description: 'With spec.join, who this party is: public keys and addresses, signed. It is no secret; send
+                  it to the others.'
+                type: string
+                maxLength: 131072
+              parties:
+                description: With spec.join, the parties of the world.
+                type: array
+                maxItems: 256
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [name]
+                items:
+                  description: One party, as the nodes of this one see it.
+                  type: object
+                  required: [name]
+                  properties:
+                    name:
+                      description: Its name.
+                      type: string
+                      maxLength: 63
+                      minLength: 1
+                    members:
+                      description: Ids of its validators.
+                      type: array
+                      maxItems: 256
+                      x-kubernetes-list-type: set
+                      items:
+                        type: string
+                        maxLength: 63
+                    weight:
+                      description: Weight of their votes.
+                      type: integer
+                      format: int64
+                      minimum: 0
+                      maximum: 9007199254740991
+                    present:
+                      description: Weight of those that can vote now.
+                      type: integer
+                      format: int64
+                      minimum: 0
+                      maximum: 9007199254740991
+                    height:
+                      description: Newest block that one of them is known to have.
+                      type: integer
+                      format: int64
+                      minimum: 0
+                      maximum: 9007199254740991
               selector:
                 description: Selector of the validators' pods, for the scale subresource.
                 type: string
@@ -4376,6 +4452,18 @@ spec:
           message: 'genesis cannot be changed once the world is initialized: every block hangs on it; change modules by proposals,
             or make another World instead'
           fieldPath: .spec.genesis
+        - rule: '!has(oldSelf.status) || !has(oldSelf.status.genesisHash) || (has(self.spec.join) == has(oldSelf.spec.join)
+            && (!has(self.spec.join) || (has(self.spec.join.genesisHash) && self.spec.join.genesisHash == oldSelf.status.genesisHash)))'
+          message: 'join cannot be added, removed or given another genesisHash once the world is initialized: make another
+            World instead'
+          fieldPath: .spec.join
+        - rule: '!has(self.spec.join) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules), has(self.spec.genesis.beat),
+            has(self.spec.genesis.state), has(self.spec.genesis.rules), has(self.spec.genesis.parameters)].exists(given, given)'
+          message: 'a party makes no genesis: remove spec.genesis; agentworld found takes it for all'
+          fieldPath: .spec.join
+        - rule: '!has(self.spec.join) || !has(self.spec.restore) || !(has(self.spec.restore.height) || self.spec.restore.newKeys)'
+          message: 'one party cannot take the world back to a height or give it new keys: remove that from spec.restore'
+          fieldPath: .spec.join
         - rule: (has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
             && c.status == 'True')) || quantity(self.spec.validators.template.storage.size).compareTo(quantity(oldSelf.spec.validators.template.storage.size))
             >= 0

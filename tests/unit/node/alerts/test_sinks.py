@@ -71,6 +71,18 @@ async def test_the_log_and_on_one_machine_events_are_lines(caplog: pytest.LogCap
     assert "disk_full about v0" in caplog.text
 
 
+async def test_the_pod_of_a_party_makes_events_though_it_holds_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    posted = []
+
+    async def post(lease: LeaseConfig, alert: Alert) -> None:
+        posted.append((lease.name, alert))
+
+    monkeypatch.setattr(module, "_send_event", post)
+    lease = LeaseConfig(kind="none", namespace="default", name="aurora-sequencer")
+    await sinks_of(DeliverySpec(sinks=(SinkSpec(event=LocalSink()),)), secrets=Path(), lease=lease)["event"].send(ALERT)
+    assert posted == [("aurora-sequencer", ALERT)]
+
+
 async def test_a_webhook_gets_the_alert_signed_with_its_time(receiver: Receiver, tmp_path: Path) -> None:
     (tmp_path / "pager_token").write_text("first\n")
     await send("webhook", receiver.url + "/hook", secrets=tmp_path, secret_ref=REF)

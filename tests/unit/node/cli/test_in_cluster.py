@@ -16,11 +16,15 @@ from click.testing import Result
 from typer.testing import CliRunner
 
 from agentworld_client.clock import lease_time
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.drafts import read_draft
+from agentworld_core.membership.parties import without
 from agentworld_core.planning.cluster import TRANSFER_TO
 from agentworld_node.cli import attendance, in_cluster
 from agentworld_node.cli.app import FAILED, NO_ANSWER
 from tests.unit.node.cli.test_start import ROOT, python
 from tests.unit.node.running import RunningNode
+from tests.unit.operator import parties
 from tests.unit.operator.harness import START_MS, Harness, running
 
 KUBECTL = f"""#!{sys.executable} -S
@@ -32,7 +36,11 @@ with (home / "calls").open("a") as calls:
 found = json.loads((home / "cluster.json").read_text())
 if words[0] in found["refuses"]:
     sys.exit(found["refuses"][words[0]])
-if words[0] == "get":
+if words[:2] == ["get", "configmap"]:
+    print(json.dumps(found["objects"]["configmap"]))
+elif words[0] == "patch":
+    (home / "patched.json").write_text(sys.stdin.read())
+elif words[0] == "get":
     kinds = words[1].split(",")
     print(json.dumps({{"items": [item for kind in kinds for item in found["objects"].get(kind, [])]}}))
 elif words[0] == "port-forward":
@@ -286,3 +294,58 @@ def test_a_refusal_says_what_to_do(
         refused = cluster.invoke(command, *words)
         assert refused.exit_code in (FAILED, NO_ANSWER)
         assert says in " ".join(refused.stderr.split())
+
+
+# One party of a shared world
+
+
+def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
+    """Types the command, and lets the simulated cluster have what it has patched."""
+    secrets = [harness.kube.read("Secret", name) for name in harness.kube.names("Secret")]
+    config = harness.kube.read("ConfigMap", "aurora-unsigned")
+    cluster.says["objects"] = {**objects(harness), "secrets": secrets, "configmap": config}
+    done = cluster.invoke("sign", *words)
+    if done.exit_code == 0:
+        harness.kube.merge("ConfigMap", "aurora-unsigned", json.loads((home / "patched.json").read_text()))
+    return done
+
+
+async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, tmp_path: Path) -> None:
+    harness = await parties.founder()
+    assert "nothing waits" in sign(cluster, harness, tmp_path).output
+    harness.nodes.propose(without(harness.nodes.chain[-1], ["eve"]), "ada")
+    await harness.settle()
+    words = harness.message("World", "aurora", "Progressing").partition("Next: kubectl agentworld sign ")[2].split()
+    assert f"name {words[-1]}" in sign(cluster, harness, tmp_path, "--document", "other.cbor").output
+    shown = sign(cluster, harness, tmp_path, *words).output
+    assert ("eve-0" in shown, "signatures that are missing: 1 more of" in shown) == (True, True)
+    assert "lacks no signature that aurora can give" in sign(cluster, harness, tmp_path, *words).output
+    await harness.settle()
+    harness.nodes.cosign("bob")
+    await harness.settle()
+    assert harness.members == ["ada-0", "aurora-0", "bob-0"]
+
+
+async def test_founders_pass_the_genesis_round_and_each_hands_it_in(cluster: Cluster, tmp_path: Path) -> None:
+    harness, file = await parties.with_card(), tmp_path / "genesis.cbor"
+    draft = parties.unsigned_genesis(parties.own_card(harness), *map(parties.card, ("ada", "bob")))
+    while draft.lacks():
+        file.write_bytes(parties.signed(draft, "ada").encode())
+        done = await asyncio.to_thread(sign, cluster, harness, tmp_path, "-f", str(file))
+        assert done.exit_code == 0, done.output
+        draft = read_draft(file.read_bytes(), file=file.name)
+    pinned = json.loads(sign(cluster, harness, tmp_path, "-f", str(file), "-o", "json").stdout)["genesis_hash"]
+    assert pinned == genesis_hash(draft.document)
+    harness.apply("World", "aurora", join={"genesisHash": pinned})
+    await harness.settle()
+    assert harness.world["phase"] == "Ready"
+
+
+async def test_the_status_of_a_party_has_the_others(cluster: Cluster) -> None:
+    harness = await parties.founder()
+    harness.nodes.away = ["bob-0"]
+    await harness.settle()
+    cluster.says |= {"objects": objects(harness), "refuses": {"port-forward": "no such pod"}}
+    shown = (await asyncio.to_thread(cluster.invoke, "status")).output
+    assert all(words in shown for words in ("party of commons", "validators 3/4"))
+    assert ["bob-0", "Away"] in [line.split()[:2] for line in shown.splitlines()]

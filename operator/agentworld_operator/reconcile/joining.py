@@ -1,0 +1,107 @@
+"""Genesis of one party of a shared world: never made here, but taken from people or peers, and only the pinned one."""
+
+from __future__ import annotations
+
+import logging
+
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.membership.directory import is_shared
+from agentworld_core.membership.drafts import read_draft
+from agentworld_core.messages import Genesis
+from agentworld_core.planning.genesis import check_shared
+from agentworld_operator.plan import services
+from agentworld_operator.plan.files import GENESIS_FILE
+from agentworld_operator.plan.pod_state import pod_facts
+from agentworld_operator.plan.pods import genesis_pod
+from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.resources import objects
+from agentworld_operator.resources.objects import TEMPLATE_HASH, annotation, name_of
+
+log = logging.getLogger(__name__)
+
+
+def check_party(here: Pass, genesis: Genesis) -> None:
+    """Raises unless a party has pinned this genesis; a World that is no party has none of a shared world."""
+    spec = here.world.spec
+    if spec.join is None:
+        if is_shared(genesis.directory):
+            raise InvalidField("is missing, and the genesis is that of a shared world", field="spec.join")
+    elif not spec.join.genesis_hash:
+        raise InvalidField("is missing, and no genesis counts without it", field="spec.join.genesisHash")
+    else:
+        check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
+
+
+async def find_genesis(here: Pass) -> Genesis | str:
+    """Makes what a party needs before it begins; returns its genesis, or what a person does so that it comes."""
+    world, applier, join = here.world, here.applier, here.world.spec.join
+    assert join is not None
+    # A load balancer may have to give the addresses for the card, and people need a place for the genesis.
+    for service in services.validator_services(here.topology):
+        await applier.ensure(service)
+    await here.home.save_unsigned(here.home.unsigned())
+    place = f"{world.name} -n {world.metadata.namespace}"
+    hand_in = f"hand its file in: kubectl agentworld sign {place} --filename {GENESIS_FILE}"
+    if lacking := services.without_address(here.topology):
+        says = f"the card waits until a load balancer gives an address to Service {', '.join(lacking)}"
+        found: Genesis | str = f"{says}; where there is none, set spec.join.addresses and spec.join.service.type"
+    elif not join.genesis_hash:
+        says = f"send the card to the other parties: kubectl get aw {place} -o jsonpath='{{.status.card}}'"
+        found = f"{says} # then set spec.join.genesisHash and spec.join.peers, as `agentworld invite` prints them"
+    else:
+        found = _handed_in(here) or f"name a node of the world in spec.join.peers to get the genesis from, or {hand_in}"
+        if isinstance(found, str) and join.peers and not world.spec.hibernated:
+            return await _from_peers(here)
+    await end_search(here)
+    return found
+
+
+def _handed_in(here: Pass) -> Genesis | str:
+    """Returns the genesis that lies where documents wait, or why it does not count; empty where there is none."""
+    data = here.home.unsigned().get(GENESIS_FILE)
+    if data is None:
+        return ""
+    try:
+        document = read_draft(data, file=GENESIS_FILE).document
+        if not isinstance(document, Genesis):
+            raise InvalidField("is no genesis")
+        check_party(here, document)
+    except AgentWorldError as error:
+        says = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(here.world.name)} does not count: {error}"
+        return f"{says}. Hand in the one that all have signed, or name a node of the world in spec.join.peers"
+    return document
+
+
+async def _from_peers(here: Pass) -> Genesis | str:
+    """Returns the genesis that an observer has fetched: the operator itself does not speak to peers."""
+    applier, settings = here.applier, here.context.settings
+    desired = genesis_pod(here.topology, settings.image)
+    name = name_of(desired)
+    for policy in services.genesis_policies(here.topology, settings.own_namespace):
+        await applier.ensure(policy)
+    live = await applier.create(desired)
+    pod = pod_facts(name, live, template="spec.gateway.template of the World")
+    says = f"pod {name} fetches the genesis from spec.join.peers"
+    if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
+        await applier.remove(live)
+    elif pod.reason:
+        return f"{says}, and has not got it: {pod.message}"
+    elif pod.address:
+        try:
+            found = await here.context.nodes(pod.address).genesis()
+        except AgentWorldError as error:
+            log.debug("pod %s has no genesis yet: %s", name, error)
+            return says
+        try:
+            check_party(here, found)
+        except AgentWorldError as error:
+            return f"the genesis of spec.join.peers does not count: {error}"
+        return found
+    return says
+
+
+async def end_search(here: Pass) -> None:
+    """Takes away what has fetched the genesis."""
+    for kind in ("Pod", "NetworkPolicy"):
+        if live := here.applier.our(kind, objects.genesis_pod(here.world.name)):
+            await here.applier.remove(live)

@@ -1,0 +1,213 @@
+"""A shared world of which one party is a World on the cluster, and the others are machines in the cluster's network."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from agentworld_node.local.home import WorldFolder
+from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, world
+from tests.e2e.traffic import Traffic, assert_each_once
+from tests.integration import parties
+from tests.integration.blackbox.machines import run
+
+NAME = "uni"
+NODE_PORT = 30_041
+"""Kubernetes gives ports this low to no Service that does not ask for them, while there are others."""
+
+
+class Host(parties.Host):
+    """A machine on the bridge of the cluster. All ends there with its first process, and that with the test."""
+
+    def __init__(self, name: str, number: int, folder: Path, *, node_ip: str, stack: ExitStack):
+        ip, cable = f"{node_ip.rpartition('.')[0]}.{200 + number}", f"host{os.getpid()}n{number}"
+        self.name, self.address, self.folder = name, f"{ip}:4001", folder / name
+        self.home = WorldFolder(self.folder / "agentworld" / name)
+        self.folder.mkdir()
+        spaces = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child", "bash", "-c", "echo; read"]
+        first = stack.enter_context(subprocess.Popen(spaces, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        assert first.stdout.readline(), "namespaces are refused here"
+        place = f"/proc/{first.pid}/ns"
+        inside = (f"--net={place}/net", f"--mount={place}/mnt", f"--pid={place}/pid_for_children")
+        self._there = ("nsenter", *inside, f"--wd={self.folder}")
+        bridge = json.loads(subprocess.check_output(["ip", "-json", "route", "get", node_ip]))[0]["dev"]
+        run("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(first.pid))
+        stack.callback(run, "ip", "link", "delete", cable)
+        run("ip", "link", "set", cable, "master", bridge, "up")
+        steps = ["link set lo up", "link set eth0 up", f"addr add {ip}/24 dev eth0", f"route add default via {node_ip}"]
+        run(*self._there, "ip", "-batch", "-", text="\n".join(steps) + "\n")
+
+
+class Shared:
+    """The parties, and the agents whose registration one of them has acknowledged."""
+
+    def __init__(self, namespace: Namespace, hosts: list[Host], node_ip: str):
+        self.namespace, self.hosts, self.node_ip = namespace, hosts, node_ip
+        self.own = RunningWorld(namespace, NAME)
+        self.agents: list[str] = []
+
+    def does(self, host: Host, *words: object) -> dict:
+        return asyncio.run(host.does(*words))
+
+    def shows(self, what: str, check: Callable[[dict], object]) -> None:
+        """Waits for the status of the World."""
+        self.own.wait(what, lambda: bool(check(self.own.status)), pause=1)
+
+    def all_vote(self, count: int) -> None:
+        votes = f"{count}/{count}"
+        self.shows(f"{votes} vote", lambda now: (now["phase"], now["validators"].get("votes")) == ("Ready", votes))
+
+    def found(self) -> None:
+        """Founds the world with the card of the World, which then pins its genesis."""
+        ada, *others = founders = self.hosts[:3]
+        join = {"addresses": [f"{self.node_ip}:{NODE_PORT}"], "service": {"type": "NodePort"}}
+        self.namespace.apply(world(NAME, worldId="shared", join=join))
+        self.shows("a card", lambda now: "card" in now)
+
+        async def meet() -> None:
+            cards = await asyncio.gather(*(one.does("card", one.name, "--address", one.address) for one in founders))
+            texts = [self.own.status["card"], *(card["card"] for card in cards)]
+            founding = await ada.start("found", "shared", *texts, "--detach")
+            while (line := (await founding.stderr.readline()).decode().split())[:2] != ["agentworld", "join"]:
+                assert not founding.stderr.at_eof(), "no invitation was printed"
+            await asyncio.gather(ada.ended(founding), *(host.does("join", line[2], "--detach") for host in others))
+
+        asyncio.run(meet())
+        self.invitation = self.does(ada, "invite")
+        pinned = {"genesisHash": self.invitation["genesis_hash"], "peers": self.invitation["peers"]}
+        self.namespace.patch("aw", NAME, {"join": pinned})
+        self.all_vote(4)
+
+    def act(self, *hosts: Host) -> None:
+        """Has an action committed at each of these hosts, and one at the cluster."""
+
+        async def register(host: Host, *where: str) -> None:
+            self.agents.append(agent := f"agent-{len(self.agents)}")
+            await host.does("submit", *where, "--agent", agent, "agent.register", '{"position": [0, 0]}')
+
+        async def everywhere() -> None:
+            await asyncio.gather(*map(register, hosts), register(hosts[0], "--gateway", self.own.gateway_url()))
+
+        asyncio.run(everywhere())
+
+    def decide(self, words: list[object], reason: str, first: Host, second: Host) -> None:
+        """Has a document signed by three: two hosts, and the World by the command in its condition."""
+        epoch = self.does(first, "status", "--gateway", self.own.urls()[f"{NAME}-0"])["directory"]["epoch"]
+        asyncio.run(first.when(lambda state: all(node["epoch"] >= epoch for node in state["nodes"]), "the last epoch"))
+        file = self.does(first, "governance", "prepare", *words)["file"]
+        self.does(first, "governance", "sign", file)
+        self.does(first, "governance", "submit", file)
+        pattern = re.compile(rf"\({reason}\) waits for signatures.* Next: kubectl (.*)")
+        found = []
+
+        def is_told() -> bool:
+            found.append(pattern.search(self.namespace.condition("aw", NAME, "Progressing")["message"]))
+            return found[-1] is not None
+
+        self.own.wait(f"{reason} waits", is_told, pause=1)
+        assert reason in self.namespace.cluster.kubectl(*found[-1][1].split(), given="")
+        asyncio.run(second.signs(reason))
+
+    def verify(self, *hosts: Host) -> None:
+        """Replays the world at each of these hosts and at the cluster; each has all that was acknowledged."""
+        url = self.own.gateway_url()
+
+        async def at(host: Host, *where: str) -> None:
+            async def has_all() -> bool:
+                now, _ = await host.ended(await host.start("events", "agent.registered", *where, "-o", "json"))
+                return {json.loads(line)["agent_id"] for line in now.splitlines()} >= {*self.agents}
+
+            await parties.until(has_all, f"{host.name} {where} has all agents")
+            await host.does("verify", "--replay", *where, "--genesis-hash", self.invitation["genesis_hash"])
+
+        async def everywhere() -> None:
+            await asyncio.gather(*map(at, hosts), at(hosts[0], "--gateway", url))
+
+        asyncio.run(everywhere())
+
+
+@pytest.fixture
+def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shared]:
+    if os.geteuid() != 0:
+        pytest.skip("only root can plug hosts into the network of the cluster")
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # for the plugin of kubectl
+    addresses = namespace.find("nodes")[0]["status"]["addresses"]
+    node_ip = next(item["address"] for item in addresses if item["type"] == "InternalIP")
+    with ExitStack() as stack:
+        names = ("ada", "bo", "cy", "di")
+        hosts = [Host(name, number, tmp_path, node_ip=node_ip, stack=stack) for number, name in enumerate(names)]
+        yield Shared(namespace, hosts, node_ip)
+    for log in sorted(tmp_path.glob("*/agentworld/*/supervisor.log")):
+        print(f"\n=== {log}\n{log.read_text()[-2000:]}")
+    # The next test needs the node port.
+    namespace.kubectl("delete", "aw", NAME, "--ignore-not-found")
+    namespace.kubectl("delete", "service", f"{NAME}-0-p2p", "--ignore-not-found")
+
+
+def test_a_world_is_one_party_among_machines(shared: Shared) -> None:
+    (ada, bo, cy, di), namespace = shared.hosts, shared.namespace
+    shared.found()
+    pods = shared.own.pod_identities()
+    assert not namespace.find("leases,roles", f"agentworld.dev/world={NAME}")
+    shared.act(ada, bo, cy)
+
+    first = namespace.status("awk", f"{NAME}-0")["activeKeyId"]
+    namespace.patch("awk", f"{NAME}-0", {"generation": 2})
+    shared.does(di, "join", shared.invitation["invitation"], "--as", di.name, "--address", di.address, "--detach")
+
+    def signs_with_another() -> bool:
+        return shared.own.node(f"{NAME}-0").get("signing", {}).get("active_key_id") not in (None, first)
+
+    shared.own.wait("it signs with a new key, which nobody has signed for by hand", signs_with_another, pause=1)
+
+    shared.decide(["admit", di.folder / "di.card"], "admit di", ada, bo)
+    shared.all_vote(5)
+    shared.act(di)
+
+    shared.decide(["remove", "cy"], "remove cy", bo, di)
+    shared.all_vote(4)
+    assert [row["name"] for row in shared.own.status["parties"]] == ["ada", "bo", "di", NAME]
+    shared.act(ada)
+    shared.verify(*shared.hosts)
+    assert shared.own.pod_identities() == pods
+
+
+@pytest.mark.long
+def test_a_party_is_rolled_in_its_turn_and_drained_unless_the_quorum_needs_it(shared: Shared) -> None:
+    (ada, bo, cy, _), namespace, pod = shared.hosts, shared.namespace, f"{NAME}-0"
+    namespace.cluster.tool("image", "--tag", "second", "--load", "node")
+    shared.found()
+
+    def may_be_drained() -> bool:
+        return namespace.status("pdb", f"{NAME}-validators")["disruptionsAllowed"] > 0
+
+    shared.own.wait("its machine may be drained", may_be_drained)
+    shared.does(cy, "down")
+    shared.own.wait("the budget holds its pod", lambda: not may_be_drained())
+    before = shared.own.pod_identities()[pod]
+    namespace.patch("aw", NAME, {"image": {"tag": "second"}})
+    with Traffic(shared.own.gateway_url()) as traffic:
+        waits = f"the quorum needs {pod} while others are away: cy-0"
+        shared.own.wait(waits, lambda: waits in namespace.condition("aw", NAME, "Progressing")["message"])
+        assert shared.own.pod_identities()[pod] == before
+        shared.does(cy, "up", "--detach")
+
+        def is_rolled() -> bool:
+            return namespace.get("pod", pod)["spec"]["containers"][0]["image"].endswith(":second")
+
+        shared.own.wait("its turn has come", is_rolled, seconds=4 * PATIENCE_SECONDS, pause=3)
+        shared.all_vote(4)
+    assert (traffic.refused, bool(traffic.committed)) == ([], True)
+    shared.own.wait("its machine may be drained again", may_be_drained)
+    shared.act(ada, bo, cy)
+    assert_each_once(shared.own.gateway_url(), traffic.committed)
+    shared.verify(ada, bo, cy)

@@ -1,0 +1,156 @@
+"""A World that is one party of a shared world, among others of which its nodes see no more than real ones do."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import functools
+from typing import Any
+
+from agentworld_client.errors import GatewayUnreachable
+from agentworld_core.ids import peer_id_of
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.resources import parse_manifest
+from agentworld_core.membership.cards import Card, read_card
+from agentworld_core.membership.directory import DirectoryChanges, is_quorum, key_entry, next_directory
+from agentworld_core.membership.drafts import Draft, read_draft
+from agentworld_core.membership.parties import labelled
+from agentworld_core.messages import Directory, Genesis, Member, Revocation
+from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.signing import Ed25519Signer, unsigned
+from tests.unit.core.manifests.samples import manifest
+from tests.unit.operator.fake_nodes import FakeNodes
+from tests.unit.operator.harness import START_MS, Harness
+
+GOVERNANCE = {name: Ed25519Signer(bytes([100 + n]) * 32) for n, name in enumerate(("ada", "bob", "eve", "zoe"))}
+OTHERS = ("ada", "bob", "eve")
+ADDRESS = "aurora.example:4001"
+FETCHER = "aurora.genesis"
+
+
+def card(party: str) -> Card:
+    governance = GOVERNANCE[party]
+    key, identity = (Ed25519Signer(bytes([governance.seed[0] + more]) * 32) for more in (10, 20))
+    keys, peer_id = (key_entry(key.public_key, 1),), peer_id_of(identity.public_key)
+    member = Member(member_id=f"{party}-0", peer_id=peer_id, keys=keys, weight=1, roles=("validator", "storage"))
+    member = labelled(member, governance=governance.key_id, address=f"{party}.example:4100")
+    return Card(key_entry(governance.public_key, 1), (member,)).signed([governance, key, identity])
+
+
+def signed(draft: Draft, *parties: str) -> Draft:
+    return functools.reduce(Draft.signed, (GOVERNANCE[party] for party in parties), draft)
+
+
+def unsigned_genesis(*cards: Card) -> Draft:
+    world = parse_manifest(manifest("World", "commons", {}))
+    return Draft(document=shared_genesis(world, cards, threshold=None, created_at_ms=START_MS, modules=()))
+
+
+def founded(*cards: Card) -> Genesis:
+    """Returns the genesis of these parties, which all others have signed."""
+    draft, others = unsigned_genesis(*cards), [item.party for item in cards if item.party in GOVERNANCE]
+    for party in (*others, *others):
+        draft = signed(draft, party) if draft.lacks() else draft
+    assert not draft.lacks()
+    return draft.document
+
+
+class PartyNodes(FakeNodes):
+    """The nodes of a party. The members of others are there unless they are ``away``; peers give what is ``served``."""
+
+    def __init__(self, *arguments: Any):
+        super().__init__(*arguments)
+        self.away: list[str] = []
+        self.served: Genesis | None = None
+        self.board: list[Directory | Revocation] = []
+
+    @property
+    def others(self) -> list[str]:
+        return [item.member_id for item in self.chain[-1].members if not item.member_id.startswith(self.world)]
+
+    async def status(self, address: str) -> dict[str, Any]:
+        seen = {name: name not in self.away for name in self.others}
+        members = [
+            {"node_id": name, "height": self.height, "connected": on, "in_step": on} for name, on in seen.items()
+        ]
+        return {**await super().status(address), "members": members}
+
+    async def genesis(self, address: str) -> Genesis:
+        if address != "10.9.9.9:8080":
+            return await super().genesis(address)
+        if self.served is None:
+            raise GatewayUnreachable(f"{address} does not answer")
+        return self.served
+
+    async def drafts(self, address: str) -> list[Directory | Revocation]:
+        self._at(address)
+        return [item for item in self.board if not isinstance(item, Directory) or item.epoch > len(self.chain)]
+
+    async def offer_draft(self, address: str, document: Directory | Revocation) -> None:
+        self._at(address)
+        self.offer(Draft(document=document, current=self.chain[-1]))
+
+    def offer(self, draft: Draft) -> None:
+        copies = [item for item in self.board if unsigned(item) == unsigned(draft.document)]
+        draft = functools.reduce(Draft.merged, [Draft(document=item) for item in copies], draft)
+        self.board = [*(item for item in self.board if item not in copies), draft.document]
+
+    def cosign(self, *parties: str) -> None:
+        """Has other parties sign all that is on the board."""
+        for item in [item for item in self.board if item.epoch > len(self.chain)]:
+            self.offer(signed(Draft(document=item, current=self.chain[-1]), *parties))
+
+    def propose(self, changes: DirectoryChanges, *parties: str) -> None:
+        document = next_directory(self.chain[-1], changes, now_ms=self.now_ms())
+        document = dataclasses.replace(document, expires_at_ms=self.now_ms() + 86_400_000)
+        self.offer(signed(Draft(document=document, current=self.chain[-1]), *parties))
+
+    def step(self) -> None:
+        # No node runs in that pod.
+        fetcher = self.kube.objects.pop(("Pod", "default", FETCHER), None)
+        super().step()
+        if fetcher is not None:
+            fetcher.setdefault("status", {"phase": "Running", "podIP": "10.9.9.9"})
+            self.kube.objects["Pod", "default", FETCHER] = fetcher
+
+    def _can_commit(self) -> bool:
+        own = [node.node_id for node in self.nodes.values() if node.synced and self._signing_key(node)]
+        return is_quorum(self.chain[-1], [*own, *(name for name in self.others if name not in self.away)])
+
+
+async def with_card(replicas: int = 1, join: dict[str, Any] | None = None, **spec: Any) -> Harness:
+    """Returns a party that waits for its world."""
+    harness = Harness()
+    harness.nodes = PartyNodes(harness.kube, "aurora")
+    harness.restart()
+    join = {"addresses": [ADDRESS, "aurora.example:4002"][:replicas]} if join is None else join
+    harness.apply("World", "aurora", worldId="commons", validators={"replicas": replicas}, join=join, **spec)
+    await harness.settle()
+    return harness
+
+
+def own_card(harness: Harness) -> Card:
+    return read_card(harness.world["card"], field="status.card")
+
+
+async def pin(harness: Harness, genesis: Genesis) -> None:
+    harness.nodes.served = genesis
+    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["first.example:4200"]})
+    await harness.settle()
+
+
+async def founder(replicas: int = 1, others: tuple[str, ...] = OTHERS, **spec: Any) -> Harness:
+    """Returns a party that runs, in a world that was founded with its card."""
+    harness = await with_card(replicas, **spec)
+    await pin(harness, founded(own_card(harness), *map(card, others)))
+    return harness
+
+
+def waiting(harness: Harness) -> dict[str, Draft]:
+    found = harness.kube.read("ConfigMap", "aurora-unsigned").get("binaryData") or {}
+    return {name: read_draft(base64.b64decode(data), file=name) for name, data in found.items()}
+
+
+def hand_in(harness: Harness, draft: Draft) -> None:
+    data = base64.b64encode(draft.encode()).decode()
+    harness.kube.merge("ConfigMap", "aurora-unsigned", {"binaryData": {draft.file_name: data}})

@@ -1,0 +1,356 @@
+"""A World with ``spec.join``: one party of a shared world, which looks after its own validators and no others."""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import Any
+
+import pytest
+
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import DirectoryChanges, find_member
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import address_of, labelled, without
+from agentworld_core.planning.roll import PARTY_TURN_MS
+from agentworld_core.signing import Ed25519Signer
+from agentworld_operator.plan.files import read_genesis
+from agentworld_operator.reconcile.world import has_news
+from tests.unit.operator import buckets
+from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.parties import (
+    ADDRESS,
+    FETCHER,
+    GOVERNANCE,
+    OTHERS,
+    PartyNodes,
+    card,
+    founded,
+    founder,
+    hand_in,
+    own_card,
+    pin,
+    unsigned_genesis,
+    waiting,
+    with_card,
+)
+
+
+def said(harness: Harness, condition: str) -> str:
+    return harness.message("World", "aurora", condition)
+
+
+def config(harness: Harness, file: str) -> Any:
+    return json.loads(harness.kube.read("ConfigMap", "aurora-config")["data"][file])
+
+
+def addresses(harness: Harness) -> list[str]:
+    return [address for row in config(harness, "peers.json") for address in row["addresses"]]
+
+
+def open_ports(harness: Harness, policy: str, direction: str) -> list[int]:
+    """Returns the ports that a NetworkPolicy opens to whatever host, but for those of DNS."""
+    rules = harness.kube.read("NetworkPolicy", policy)["spec"][direction]
+    found = [port["port"] for rule in rules if not rule.keys() & {"to", "from"} for port in rule["ports"]]
+    return [port for port in found if port not in (53, 5353)]
+
+
+def budget(harness: Harness) -> int:
+    return harness.kube.read("PodDisruptionBudget", "aurora-validators")["spec"]["minAvailable"]
+
+
+# Before there is a world
+
+
+async def test_a_party_shows_its_card_and_makes_no_genesis() -> None:
+    harness = await with_card()
+    assert [(item.member_id, address_of(item)) for item in own_card(harness).members] == [("aurora-0", ADDRESS)]
+    assert (harness.kube.names("ConfigMap"), harness.kube.names("Pod")) == (["aurora-unsigned"], [])
+    assert harness.condition("World", "aurora", "Initialized") == ("False", "WaitingForGenesis")
+    assert harness.condition("World", "aurora", "Degraded")[0] == "False"
+    assert "kubectl get aw aurora -n default -o jsonpath='{.status.card}'" in said(harness, "Ready")
+    assert harness.outcome.again_seconds is None
+
+
+async def test_the_card_waits_for_the_address_of_the_load_balancer() -> None:
+    harness = await with_card(join={"service": {"annotations": {"example.org/kind": "tcp"}}})
+    service = harness.kube.read("Service", "aurora-0-p2p")
+    assert (service["spec"]["type"], service["metadata"]["annotations"]["example.org/kind"]) == ("LoadBalancer", "tcp")
+    assert "card" not in harness.world
+    assert "Service aurora-0-p2p; where there is none, set spec.join.addresses" in said(harness, "Ready")
+    harness.kube.merge("Service", "aurora-0-p2p", {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
+    await harness.settle()
+    assert address_of(own_card(harness).members[0]) == "192.0.2.7:4001"
+    await pin(harness, founded(own_card(harness), *map(card, OTHERS)))
+    assert config(harness, "aurora-0.json")["announce"] == ["192.0.2.7:4001"]
+    assert harness.nodes.board == []
+
+
+async def test_each_address_leads_to_its_own_validator() -> None:
+    harness = await with_card(2, {"addresses": ["a.example:30001", "a.example:30002"]})
+    for number in (0, 1):
+        spec = harness.kube.read("Service", f"aurora-{number}-p2p")["spec"]
+        assert spec["selector"]["agentworld.dev/validator"] == f"aurora-{number}"
+        assert (spec["ports"][0]["port"], spec["publishNotReadyAddresses"]) == (30_001 + number, True)
+
+
+async def test_the_genesis_comes_from_the_peers_by_a_pod_that_goes_again() -> None:
+    harness = await with_card()
+    genesis = founded(own_card(harness), *map(card, OTHERS))
+    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["wrong.example:4300"]})
+    await harness.settle()
+    assert harness.outcome.again_seconds is not None
+    assert (open_ports(harness, FETCHER, "egress"), open_ports(harness, FETCHER, "ingress")) == ([4300], [])
+    ended = {"exitCode": 1, "message": "error: --peer: no peer answers"}
+    state = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": ended}}
+    harness.kube.merge("Pod", FETCHER, {"status": {"containerStatuses": [state]}})
+    await harness.settle()
+    assert "no peer answers" in said(harness, "Initialized")
+    await pin(harness, genesis)
+    assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
+    assert harness.world["phase"] == "Ready"
+    assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
+
+
+async def test_no_other_genesis_than_the_pinned_one_of_a_shared_world_is_taken() -> None:
+    harness, alone = await with_card(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
+    harness.nodes.served = founded(*map(card, GOVERNANCE))
+    harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["first.example:4200"]})
+    await harness.settle()
+    assert "the genesis that is there is another one" in said(harness, "Initialized")
+    harness.apply("World", "aurora", worldId="aurora")
+    await pin(harness, alone)
+    assert "belongs to one home" in said(harness, "Initialized")
+    assert "aurora-genesis" not in harness.kube.names("ConfigMap")
+
+
+async def test_a_genesis_that_people_hand_in_counts_once_it_is_complete_and_pinned() -> None:
+    harness = await with_card()
+    cards = [own_card(harness), *map(card, OTHERS)]
+    genesis, bare = founded(*cards), unsigned_genesis(*cards)
+    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(bare.document)})
+    await harness.settle()
+    assert "kubectl agentworld sign aurora -n default --filename genesis.cbor" in said(harness, "Initialized")
+    for draft in (bare, Draft(document=genesis)):
+        hand_in(harness, draft)
+        await harness.settle()
+        assert "genesis.cbor in ConfigMap aurora-unsigned does not count" in said(harness, "Initialized")
+    harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis)})
+    await harness.settle()
+    assert (harness.world["phase"], waiting(harness)) == ("Ready", {})
+
+
+@pytest.mark.parametrize(
+    ("join", "says"),
+    [(None, "spec.join: is missing"), ({}, "genesisHash: is missing"), ({"genesisHash": "ab" * 32}, "another one")],
+)
+async def test_a_genesis_that_lies_there_is_refused_unless_it_is_pinned(join: Any, says: str) -> None:
+    harness = await founder()
+    uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
+    harness.kube.remove("World", "aurora")
+    harness.now_ms += 60_000
+    adopt = {"annotations": {"agentworld.dev/adopt": uid}}
+    harness.apply("World", "aurora", adopt, worldId="commons", **({} if join is None else {"join": join}))
+    await harness.settle()
+    assert says in said(harness, "Degraded")
+    assert harness.kube.names("Pod") == []
+
+
+async def test_the_keys_of_a_card_outlive_their_world() -> None:
+    harness = await with_card()
+    before, uid = harness.world["card"], harness.kube.read("World", "aurora")["metadata"]["uid"]
+    harness.kube.remove("World", "aurora")
+    harness.apply("World", "aurora", worldId="commons", join={"addresses": [ADDRESS]})
+    await harness.settle()
+    assert f"agentworld.dev/adopt={uid}" in said(harness, "Ready")
+    harness.apply("World", "aurora", {"annotations": {"agentworld.dev/adopt": uid}})
+    await harness.settle()
+    assert harness.world["card"] == before
+
+
+# A party that runs
+
+
+async def test_the_status_speaks_of_the_whole_world_and_of_own_nodes() -> None:
+    harness = await founder()
+    counts = {"desired": 1, "ready": 1, "inSync": 1, "summary": "1/1", "quorum": 3, "tolerates": 1, "votes": "4/4"}
+    assert (harness.world["validators"], harness.world["phase"]) == (counts, "Ready")
+    assert "sequencer" not in harness.world
+    harness.nodes.commit(7)
+    harness.nodes.away = ["bob-0"]
+    assert await has_news(harness.context, harness.outcome, blocks=False)
+    await harness.settle()
+    rows = {row["name"]: row for row in harness.world["parties"]}
+    assert rows["bob"] == {"name": "bob", "members": ["bob-0"], "weight": 1, "present": 0, "height": 7}
+    assert (rows["aurora"]["present"], harness.world["head"]["height"], harness.world["phase"]) == (1, 7, "Ready")
+    harness.nodes.away = ["bob-0", "eve-0"]
+    await harness.settle()
+    assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("QuorumLost", "2/4")
+    assert "away: bob-0, eve-0" in harness.events("QuorumLost")[0]
+    assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
+
+
+async def test_an_idle_party_writes_nothing_and_a_busy_one_seldom() -> None:
+    harness = await founder()
+    harness.nodes.commit()
+    await harness.settle()
+    harness.kube.writes.clear()
+    harness.restart()
+    for _ in range(3):
+        await harness.once()
+    assert (harness.kube.writes, harness.outcome.again_seconds) == ([], None)
+    assert not await has_news(harness.context, harness.outcome)
+    for _ in range(8):
+        harness.nodes.commit()
+        await harness.once()
+    assert len(harness.kube.writes) <= 4
+
+
+async def test_nodes_reach_the_others_and_have_no_rights_that_they_do_not_need() -> None:
+    harness = await founder()
+    others = ["ada.example:4100", "bob.example:4100", "eve.example:4100", "first.example:4200"]
+    assert addresses(harness) == ["aurora-0.aurora-peers.default.svc:4001", *others]
+    assert config(harness, "aurora-0.json")["lease"]["kind"] == "none"
+    assert [harness.kube.names(kind) for kind in ("Lease", "Role", "RoleBinding")] == [[], [], []]
+    assert open_ports(harness, "aurora-validators", "ingress") == [4001]
+    assert open_ports(harness, "aurora-gateway", "ingress") == [8080]
+    for policy in ("aurora-validators", "aurora-gateway"):
+        assert open_ports(harness, policy, "egress") == [4100, 4200]
+    harness.apply("World", "aurora", revocation={"delivery": {"sinks": [{"event": {}}]}})
+    await harness.settle()
+    assert harness.kube.names("Lease") == ["aurora-sequencer"]
+    assert [rule["verbs"] for rule in harness.kube.read("Role", "aurora-0")["rules"]] == [["get"], ["create"]]
+
+
+async def test_another_partys_new_address_is_signed_and_followed_without_a_restart() -> None:
+    harness = await founder()
+    members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
+    moved = labelled(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
+    harness.nodes.propose(DirectoryChanges(members=[moved, *members[1:]]), "ada", "bob")
+    assert await has_news(harness.context, harness.outcome, blocks=False)
+    await harness.settle()
+    assert ("moved.example:4400" in addresses(harness), "ada.example:4100" in addresses(harness)) == (True, False)
+    assert (4400 in open_ports(harness, "aurora-validators", "egress"), harness.nodes.restarts) == (True, restarts)
+    harness.nodes.unreachable = [*harness.nodes.nodes]
+    harness.restart()
+    await harness.settle()
+    assert "moved.example:4400" in addresses(harness), "nodes that start again need it"
+    assert {row["present"] for row in harness.world["parties"]} == {0}
+
+
+async def test_a_party_rotates_its_key_once_other_homes_have_signed() -> None:
+    harness = await founder()
+    harness.apply("MembershipKey", "aurora-0", generation=2)
+    await harness.settle()
+    harness.nodes.cosign("ada", "bob")
+    await harness.settle()
+    assert harness.member_keys("aurora-0") == [1, 2]
+    assert len(harness.events("KeyRotated")) == 1
+
+
+async def test_a_change_of_members_waits_for_a_person_who_is_told_the_command() -> None:
+    harness = await founder()
+    harness.nodes.propose(without(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
+    await harness.settle()
+    ((name, draft),) = waiting(harness).items()
+    assert f"kubectl agentworld sign aurora -n default --document {name}" in said(harness, "Progressing")
+    assert "eve-0" in harness.members
+    pem = base64.b64decode(harness.kube.read("Secret", "aurora-governance-g1")["data"]["private.pem"])
+    hand_in(harness, draft.signed(Ed25519Signer.from_pem(pem)))
+    await harness.settle()
+    assert harness.events("ValidatorLeft") == ["ValidatorLeft: eve-0, of another party, has left the directory"]
+    assert ("eve.example:4100" in addresses(harness), waiting(harness)) == (False, {})
+
+
+async def test_a_newcomer_follows_and_votes_once_its_card_is_admitted() -> None:
+    harness = await with_card()
+    await pin(harness, founded(*map(card, GOVERNANCE)))
+    assert harness.condition("World", "aurora", "Progressing") == ("True", "NotAdmitted")
+    assert "PodDisruptionBudget" not in {kind for kind, *_ in harness.kube.objects}
+    new, before = own_card(harness), harness.nodes.chain[-1]
+    changes = DirectoryChanges(members=[*before.members, *new.members], governance=[*before.governance, new.governance])
+    harness.nodes.propose(changes, *OTHERS)
+    await harness.settle()
+    assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("Ready", "5/5")
+
+
+async def test_a_deleted_validator_runs_on_and_says_whose_signatures_it_waits_for() -> None:
+    harness = await founder(2, (*OTHERS, "zoe"))
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    await harness.settle()
+    harness.kube.remove("Validator", "aurora-1")
+    await harness.settle()
+    assert "waits for signatures: 2 more of" in said(harness, "Progressing")
+    assert ("aurora-1" in harness.kube.names("Pod"), "aurora-1-p2p" in harness.kube.names("Service")) == (True, True)
+    harness.nodes.cosign("ada", "bob")
+    await harness.settle()
+    assert find_member(harness.nodes.chain[-1], "aurora-1") is None
+    assert [name for _, _, name in harness.kube.objects if name.startswith("aurora-1-")] == []
+
+
+async def test_a_party_has_no_writer_to_choose() -> None:
+    harness = await founder()
+    harness.apply("World", "aurora", {"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
+    await harness.settle()
+    assert "a shared world has no writer" in harness.events("TransferRefused")[0]
+
+
+# Drains and rolls
+
+
+@pytest.mark.parametrize(
+    ("replicas", "away", "must_stay"),
+    [(1, [], 0), (1, ["ada-0"], 1), (1, ["ada-0", "bob-0"], 0), (2, [], 1), (2, ["ada-0"], 2)],
+)
+async def test_the_budget_holds_what_the_quorum_needs_of_own_pods(replicas: int, away: Any, must_stay: int) -> None:
+    harness = await founder(replicas)
+    harness.nodes.away = away
+    await harness.settle()
+    assert budget(harness) == must_stay
+
+
+async def test_no_budget_blocks_drains_for_ever_where_every_party_is_needed() -> None:
+    harness = await founder(1, ("ada", "bob"))
+    assert (harness.world["phase"], harness.kube.names("PodDisruptionBudget")) == ("Ready", [])
+
+
+async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_there() -> None:
+    harness = await founder()
+    turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)  # of the second of four parties
+    harness.nodes.away, harness.now_ms = ["eve-0"], turn_ms - 60_000
+    harness.apply("World", "aurora", image={"tag": "2"})
+    while harness.now_ms < turn_ms + 60_000:
+        await harness.once()
+    assert "the quorum needs aurora-0 while others are away: eve-0" in said(harness, "Progressing")
+    harness.nodes.away = []
+    await harness.settle()
+    assert "parties take turns" in said(harness, "Progressing")
+    assert harness.nodes.restarts.count("aurora-0") == 1
+    harness.now_ms += int(1000 * harness.outcome.again_seconds) - 5_000
+    await harness.settle()
+    assert (harness.nodes.restarts.count("aurora-0"), harness.world["phase"]) == (2, "Ready")
+
+
+# A party that is lost
+
+
+@pytest.mark.real_time  # the store has threads of its own
+async def test_a_party_comes_back_with_its_own_keys_and_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = await founder(backup=buckets.BACKUP)
+    genesis, store = before.nodes.document, buckets.Buckets(monkeypatch)
+    others = [Ed25519Signer(bytes([one.seed[0] + 10]) * 32) for one in GOVERNANCE.values()]
+    store.fill("old", before, ("", 6), others=others)
+    harness = Harness()
+    harness.nodes = PartyNodes(harness.kube, "aurora")
+    harness.restart()
+    for name, entries in buckets.SECRETS.items():
+        buckets.put_secret(harness, name, entries)
+    join = {"genesisHash": genesis_hash(genesis), "addresses": [ADDRESS]}
+    harness.apply("World", "aurora", worldId="commons", join=join, storage={"objectStore": buckets.OLD}, restore={})
+    assert "the governance key of a party aurora is not there" in await buckets.refusal(harness)
+    harness.apply("World", "aurora", restore={"identityRef": buckets.IDENTITY})
+    harness.nodes.height = 6
+    await harness.settle()
+    assert (harness.world["card"], harness.world["validators"]["votes"]) == (before.world["card"], "4/4")
+    assert harness.kube.names("MembershipKey") == ["aurora-0", "aurora-governance"]
+    assert harness.kube.names("Validator") == ["aurora-0"]
