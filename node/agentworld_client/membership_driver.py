@@ -166,6 +166,8 @@ class Observation:
     peer_ids: Mapping[str, str]
     now_ms: int
     members_known_at: int = 0
+    kept_key_ids: Collection[str] = ()
+    """Keys that the home still has of validators whose manifests are gone: these members are its own to remove."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -354,7 +356,7 @@ class _Driver:
             except AgentWorldError as error:
                 log.warning("the directories of node %s: %s", name, error)
             else:
-                held = {*self._key_ids(), *self._seen.peer_ids.values()}
+                held = {*self._key_ids(), *self._seen.peer_ids.values(), *self._seen.kept_key_ids}
                 self._elsewhere = members_elsewhere(self._topology, genesis.directory, current, held)
                 return current
         return None

@@ -34,6 +34,7 @@ from agentworld_operator.reconcile.cluster import ensure_implied, make_cluster
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import tell
 from agentworld_operator.reconcile.genesis import GenesisResult, ensure_genesis
+from agentworld_operator.reconcile.home import key_id_in
 from agentworld_operator.reconcile.leaving import delete_given_up, release_orphans, with_force_of_deleted
 from agentworld_operator.reconcile.one_pass import Pass, has_begun
 from agentworld_operator.reconcile.redelivery import redeliver
@@ -229,6 +230,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
         peer_ids=home.peer_ids,
         now_ms=here.now_ms,
         members_known_at=height_to_have(first, statuses.values(), annotations),
+        kept_key_ids=[key_id_in(secret, "active") for secret in here.applier.ours("Secret").values()],
     )
     membership = await drive_membership(home, seen, acting=acting, before=before)
     if membership.directory is not None:
