@@ -47,7 +47,7 @@ class History:
     """What the directories of a world tell together.
 
     ``owners`` has the party of each key that was ever trusted, an empty name where two have listed it. ``seats_since``
-    is the last epoch that people had to sign.
+    is the last epoch that changed members, weights or rules.
     """
 
     owners: Mapping[str, str] = field(default_factory=dict)
@@ -60,7 +60,7 @@ class History:
             party = party_of(member)
             for key_id in (governance_of(member), *(key.key_id for key in member.keys)) if party else ():
                 owners[key_id] = party if owners.get(key_id, party) == party else ""
-        same = before is not None and not _is_for_people(before, directory)
+        same = before is not None and seats(before) == seats(directory)
         return History(owners, self.seats_since if same else directory.epoch)
 
 
@@ -120,11 +120,8 @@ class Cosigner:
         """
         found: dict[object, Draft] = {}
         for draft in sorted(drafts, key=lambda draft: -draft.current.epoch if draft.current else 0):
-            document, then = draft.document, draft.current
-            if isinstance(document, Directory) and then is not None and self._is_signed_here(draft):
-                is_open = then.epoch >= self.history.seats_since and not is_expired(document, self.now_ms)
-                if is_open and _carried_over(document, then, self.current) is not None:
-                    found.setdefault((str(seats(document)), document.issued_at_ms), draft)
+            if (again := self._decided(draft)) is not None:
+                found.setdefault((str(seats(again)), again.issued_at_ms), draft)
         return list(found.values())
 
     def proposal(self, wanted: Directory, copies: Sequence[Draft]) -> Draft:
@@ -207,12 +204,21 @@ class Cosigner:
                 here = self.draft(document)
                 if not here.lacks() or (self._is_signed_here(here) and not self.business_of(here)):
                     yield document
-            elif self._is_signed_here(draft) and self.history.seats_since <= then.epoch < self.current.epoch:
-                if governance_keys(then).get(self.party) not in self.key_ids:
-                    continue  # no person has signed that: it admits this party, whatever else it does
-                again = _carried_over(document, then, self.current)
-                if again is not None and self.fits(again):
-                    yield cast("Directory", self.signed(self.draft(again)).document)
+            elif then.epoch < self.current.epoch and (again := self._decided(draft)) and self.fits(again):
+                yield cast("Directory", self.signed(self.draft(again)).document)
+
+    def _decided(self, draft: Draft) -> Directory | None:
+        """Returns a change that a person has signed here on top of the directory in force; None once it is over."""
+        document, then = draft.document, draft.current
+        if not isinstance(document, Directory) or then is None or not self._is_signed_here(draft):
+            return None
+        if governance_keys(then).get(self.party) not in self.key_ids:
+            return None  # no person has signed that: it admits this party, whatever else it does
+        keys = governance_keys(document)
+        is_done = any(keys[party] in self.history.owners for party in _replaced(then, document))
+        if is_done or then.epoch < self.history.seats_since or is_expired(document, self.now_ms):
+            return None
+        return _carried_over(document, then, self.current)
 
     def _is_signed_here(self, draft: Draft) -> bool:
         return any(item.key_id in self.key_ids for item in draft.document.signatures)
@@ -228,10 +234,6 @@ def _replaced(before: Directory, after: Directory) -> list[str]:
     """Returns the parties that get another governance key without the signature of the one they have."""
     signed, new = [item.key_id for item in after.signatures], governance_keys(after)
     return [party for party, key in governance_keys(before).items() if new.get(party, key) != key and key not in signed]
-
-
-def _is_for_people(before: Directory, after: Directory) -> bool:
-    return seats(before) != seats(after) or bool(_replaced(before, after))
 
 
 def _key_of(document: Directory | Revocation | Genesis) -> str:
@@ -263,8 +265,8 @@ def _carried_over(document: Directory, then: Directory, now: Directory) -> Direc
         changes = DirectoryChanges(members=members, governance=keys.values(), governance_threshold=threshold)
         return _like(document, base, changes)
 
-    is_open = _is_for_people(then, document) and seats(then) == seats(now)
-    return on(now) if is_open and on(then) == unsigned(document) else None
+    is_for_people = seats(document) != seats(then) or _replaced(then, document)
+    return on(now) if is_for_people and seats(then) == seats(now) and on(then) == unsigned(document) else None
 
 
 def _like(document: Directory, base: Directory, changes: DirectoryChanges) -> Directory:

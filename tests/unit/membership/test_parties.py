@@ -329,6 +329,27 @@ async def test_what_people_have_signed_outlasts_rotations_and_who_is_to_leave_ca
     assert "take in a fourth party" in world["ada"].condition("FaultTolerant")[1]
 
 
+async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own_signature(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = Shared(tmp_path, (*FOUR, "eve"))
+    monkeypatch.setattr(driver, "unix_ms", lambda: world.now_ms)
+    await world.rounds(1)
+    world["ada"].sign(world.removing("eve"))
+    await world.rounds(2)
+    # Three homes sign her rotation as her own business, and she hands it in without her old key.
+    new, current = signer("eve's next"), world.chain.current
+    members = [*current.members[:4], labelled(current.members[4], governance=new.key_id, address="")]
+    keys = [*without(current, ["eve"]).governance, key_entry(new.public_key, 2)]
+    rotation = world.draft(DirectoryChanges(members=members, governance=keys)).document
+    for one in (new, *(world[name].signer for name in FOUR[1:])):
+        rotation = add_signature(rotation, one)
+    world.chain.submit(rotation)
+    await world.rounds(3)
+    assert world.chain.current.epoch == 2
+    assert [len(draft.document.members) for draft in world["bo"].waiting()] == [4]
+
+
 async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> None:
     admission = world.admitting(world.join("eve").card())
     for make in (lambda: admission, lambda: world.removing("eve")):
@@ -357,7 +378,10 @@ async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotatin
         world[name].sign(*(draft for draft in world[name].waiting() if draft.may_sign(new.signer.key_id)))
     await world.rounds()
     assert governance_keys(world.chain.current)["di"] == new.signer.key_id
+    new.edit(governance_of("di", generation=2))
+    await world.rounds()
     assert new.base.settled
+    assert not world["ada"].waiting(), "it is done, and not carried over once more"
 
 
 async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
