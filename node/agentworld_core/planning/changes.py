@@ -47,7 +47,7 @@ def check_change(old: Resource, new: Resource, *, settled: bool = True) -> list[
             )
         )
     if settled and isinstance(old, World) and isinstance(new, World) and _pinned(old) != _pinned(new):
-        says = "cannot be added, removed or given another genesisHash once the world is initialized"
+        says = "join cannot be added, removed or given another genesisHash once the world is initialized"
         violations.append(InvalidField(says, field="spec.join", remedy="leave it as it was, or make another World"))
     if isinstance(old, Validator) and isinstance(new, Validator):
         violations += new.spec.refused_edits(old.spec)
