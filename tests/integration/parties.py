@@ -171,6 +171,8 @@ async def live(world: World, away_seconds: float) -> None:
     invitation = (await bo.does("invite"))["invitation"]
     _, said = await eve.ended(await eve.start("join", invitation, "--as", "eve", "--address", eve.address, "--detach"))
     assert "is founded by these parties" in said
+    for host in (ada, bo, cy):
+        await host.when(lambda state: state["epoch"] == 2 and not state["pending_epoch"], "the new key is trusted")
     await world.decide(["admit", eve.folder / "eve.card"], "admit eve", ada, bo, cy)
     await eve.when(lambda state: (state["voting"], state["members"]) == (4, 5), "the fifth votes")
     await world.act(eve, ada)
