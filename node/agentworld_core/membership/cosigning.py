@@ -31,6 +31,7 @@ from agentworld_core.membership.parties import (
     address_of,
     check_shares,
     governance_keys,
+    key_names,
     labelled,
     parties,
     party_of,
@@ -83,8 +84,7 @@ class Cosigner:
 
     def draft(self, document: Directory | Revocation, copies: Sequence[Draft] = ()) -> Draft:
         """Returns a document as people get it to sign, with the signatures of its copies."""
-        proposed = governance_keys(document) if isinstance(document, Directory) else {}
-        names = {key_id: party for party, key_id in (*proposed.items(), *governance_keys(self.current).items())}
+        names = (key_names(document) if isinstance(document, Directory) else {}) | key_names(self.current)
         names = {key_id: party for key_id, party in self.history.owners.items() if key_id == _key_of(document)} | names
         draft = Draft(document=document, current=self.current, revoked=tuple(sorted(self.revoked)), names=names)
         bare = unsigned(document)

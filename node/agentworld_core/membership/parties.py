@@ -72,6 +72,11 @@ def governance_keys(directory: Directory) -> dict[str, str]:
     return {party: governance_of(members[0]) for party, members in parties(directory).items()}
 
 
+def key_names(directory: Directory) -> dict[str, str]:
+    """Returns the party of each governance key by key id, which is what people call these keys."""
+    return {key_id: party for party, key_id in governance_keys(directory).items()}
+
+
 def seats(directory: Directory) -> tuple[object, ...]:
     """Returns what only people change: who is a member with which weight, and by which rules all decide."""
     weights = [(member.member_id, member.weight) for member in directory.members]

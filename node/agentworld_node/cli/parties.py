@@ -220,8 +220,8 @@ def _party(name: str | None, data: Path | None, addresses: list[str], *, new: bo
     folder = data or (default_base() / name if name else _only_party(new=new))
     home = WorldFolder(folder)
     stored, has_begun = home.manifests(), home.genesis() is not None
-    name = name or id_like(socket.gethostname().partition(".")[0]) or "me"
-    manifests = stored or [{"apiVersion": f"{GROUP}/v1alpha1", "kind": "World", "metadata": {"name": name}, "spec": {}}]
+    name = name or _machine_name()
+    manifests = stored or [_plain_world(name)]
     if stored and not _declared(stored).topology().party:
         raise InvalidField("holds a world of its own", field=str(folder), remedy="give the party another name")
     if has_begun and (new or addresses):
@@ -256,7 +256,7 @@ def _only_party(*, new: bool) -> Path:
     if len(found) > 1:
         names = ", ".join(home.folder.name for home in found)
         raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"name one of {names}")
-    return found[0].folder if found else default_base() / (id_like(socket.gethostname().partition(".")[0]) or "me")
+    return found[0].folder if found else default_base() / _machine_name()
 
 
 def _folder_of(cards: Sequence[Card], data: Path | None) -> Path | None:
@@ -267,6 +267,14 @@ def _folder_of(cards: Sequence[Card], data: Path | None) -> Path | None:
     if found is None and data is not None:
         raise InvalidField("is the party of none of the cards", field="--data", value=data, remedy="give its card too")
     return found
+
+
+def _machine_name() -> str:
+    return id_like(socket.gethostname().partition(".")[0]) or "me"
+
+
+def _plain_world(name: str) -> dict[str, Any]:
+    return {"apiVersion": f"{GROUP}/v1alpha1", "kind": "World", "metadata": {"name": name}, "spec": {}}
 
 
 def _spec(manifest: dict[str, Any]) -> dict[str, Any]:
@@ -311,8 +319,7 @@ def _genesis_maker(
     world_id: str, cards: Sequence[Card], threshold: int | None, files: Sequence[Path]
 ) -> Callable[[int], Draft]:
     """Returns what makes the genesis of a time; manifests and modules are read once."""
-    plain = {"apiVersion": f"{GROUP}/v1alpha1", "kind": "World", "metadata": {"name": world_id}, "spec": {}}
-    reading = read_manifests(files) if files else parse_documents([("", plain)])
+    reading = read_manifests(files) if files else parse_documents([("", _plain_world(world_id))])
     worlds = [item for item in reading.given if isinstance(item.resource, World)]
     if len(worlds) != 1:
         raise InvalidField("must hold one World", field="--file", value=", ".join(map(str, files)))

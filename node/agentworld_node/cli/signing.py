@@ -30,7 +30,7 @@ from agentworld_core.membership.directory import (
     trusted_key_ids,
 )
 from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
-from agentworld_core.membership.parties import check_shares, governance_keys, majority, parties, risks, without
+from agentworld_core.membership.parties import check_shares, key_names, majority, parties, risks, without
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text import decode_text
@@ -72,7 +72,7 @@ async def revoke(
         requester_id="governance",
         signatures=(),
     )
-    return prepared(Draft(document=statement, current=latest, names=_names(latest)), out)
+    return prepared(Draft(document=statement, current=latest, names=key_names(latest)), out)
 
 
 @command(prepare_app)
@@ -175,11 +175,7 @@ def _proposed(latest: Directory, changes: DirectoryChanges, out: Path | None) ->
         proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + WAITS_MS)
         check_shares(proposed)
     check_proposal(latest, proposed)
-    return prepared(Draft(document=proposed, current=latest, names=_names(proposed) | _names(latest)), out)
-
-
-def _names(directory: Directory) -> dict[str, str]:
-    return {key_id: party for party, key_id in governance_keys(directory).items()}
+    return prepared(Draft(document=proposed, current=latest, names=key_names(proposed) | key_names(latest)), out)
 
 
 @command(governance_app)

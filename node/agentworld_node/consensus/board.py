@@ -16,7 +16,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld
 from agentworld_core.ids import protocol, topic
 from agentworld_core.membership.directory import EARLY, EXPIRED, OUTDATED, check_proposal, is_expired, usable_governance
-from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.drafts import WAITS_MS, Draft
 from agentworld_core.messages import Directory, Revocation, directory_or_revocation
 from agentworld_core.signing import unsigned, unsigned_id
 from agentworld_node.ledger.ledger import Ledger
@@ -29,7 +29,6 @@ KEPT_MS = 60_000
 REPEAT_MS = 10_000
 DRAFTS_PER_KEY = 8
 BYTES_PER_KEY = 1024 * 1024
-REVOCATION_LASTS_MS = 14 * 24 * 3_600_000
 AHEAD_MS = 3_600_000
 """So far a revocation may be dated ahead; one of a later date would never leave the board."""
 
@@ -128,7 +127,7 @@ class Board:
             if is_expired(document, now_ms):
                 ended = document.expires_at_ms
                 raise InvalidField("has expired", field="expires_at_ms", value=ended, remedy=remedy, reason=EXPIRED)
-        elif not -AHEAD_MS <= now_ms - document.revoked_at_ms < REVOCATION_LASTS_MS:
+        elif not -AHEAD_MS <= now_ms - document.revoked_at_ms < WAITS_MS:
             says, reason = ("is 14 days ago", EXPIRED) if document.revoked_at_ms < now_ms else ("is yet to come", EARLY)
             raise StateMismatch(says, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason)
 

@@ -20,10 +20,11 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic
 from agentworld_core.membership import drafts
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
+from agentworld_core.membership.drafts import WAITS_MS
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
 from agentworld_node.api.requests import errors_as_json
-from agentworld_node.consensus.board import DRAFTS_PER_KEY, FOUNDING, GOSSIP, REVOCATION_LASTS_MS, Board
+from agentworld_node.consensus.board import DRAFTS_PER_KEY, FOUNDING, GOSSIP, Board
 from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
 from tests.unit.node import material
@@ -86,8 +87,8 @@ async def test_what_cannot_come_to_count_is_refused(it: Rig, board: Board) -> No
         ("expired", directory("ann", expires_at_ms=2001)),
         ("invalid_field", directory("ann", activation_delay=0)),
         ("wrong_world", revocation("ann", world_id="another")),
-        ("expired", revocation("ann", age_ms=REVOCATION_LASTS_MS)),
-        ("early", revocation("ann", age_ms=-REVOCATION_LASTS_MS)),
+        ("expired", revocation("ann", age_ms=WAITS_MS)),
+        ("early", revocation("ann", age_ms=-WAITS_MS)),
     ]
     for reason, document in refused:
         with pytest.raises(AgentWorldError) as caught:
