@@ -55,6 +55,9 @@ HAS_COLOUR = """(() => {
   const { data } = map.getContext("2d").getImageData(0, 0, map.width, map.height);
   return new Uint32Array(data.buffer).includes(COLOUR);
 })()"""
+HELD = """const [ask, released] = [fetch, new Promise((done) => (window.release = done))];
+window.fetch = (...request) => released.then(() => ask(...request));
+"""
 RED, GREEN = "0xff0000ff", "0xff00ff00"
 
 
@@ -248,4 +251,30 @@ async def test_a_world_is_compared_with_the_file_that_the_page_of_another_has_sa
         await seen.shows("#changes li", "people p002 gold 10 → 20 (+10)")
         await seen.shows("#changes li", "agent p003 new")
         assert "-" not in await seen.run("location.hash"), "the address names no block of another world"
+        assert not seen.problems
+
+
+async def test_a_notice_stays_while_a_block_is_read_and_that_of_the_reading_goes_with_it(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, town(tmp_path / "town") as local:
+        gateway = (await local.up()).gateway
+        await settle(gateway, 3)
+        await seen.open(f"{gateway}/")
+        await seen.shows("#agents li", "p002")
+        await seen.run(f"{{ {HELD} }}")
+        await seen.click("#compare")
+        (tmp_path / "broken.json").write_text("{}")
+        await seen.give("#moment", tmp_path / "broken.json")
+        await seen.shows("#notice", "The state of block 0 is computed")
+        await seen.run("release()")
+        await seen.shows("#live", "Back to live")
+        await seen.shows("#notice", "broken.json is no saved world")
+        assert "is computed" not in await seen.run("notice.innerText")
+
+        await seen.click("#notice")
+        await seen.run(f"{{ {HELD} }}")
+        await seen.put("#height", 1)
+        await seen.shows("#notice", "The state of block 1 is computed")
+        await seen.click("#live")
+        await seen.run("release()")
+        await until(lambda: seen.run("notice.hidden"), "the notice of a reading that was given up is gone")
         assert not seen.problems

@@ -61,7 +61,7 @@ $("moment").oninput = async ({ target }) => {
   if (!file) return;
   const failed = ({ name, message }) =>
     notify(`${file.name} is no saved world: ${name === "Error" ? message : "it cannot be read as one"}. ` +
-      "Make one on the page of the other world, by Compare and Save.");
-  await sceneOf(file).then((found) => (notify(""), compareWith(found)), failed);
+      "Make one on the page of the other world, by Compare and Save.", "file");
+  await sceneOf(file).then((found) => (notify("", "file"), compareWith(found)), failed);
   target.value = "";
 };

@@ -24,7 +24,8 @@ export function showActing(choose) {
   const { me, live, chosen, described } = view;
   again = (more) => choose({ acting: true, ...more });
   if (!me.id || chosen.joining) {
-    return show("Join this world", ...joinForms(me, map.centre.map(Math.round), (says) => (notify(says), again())));
+    const joined = (says) => (notify(says, "me"), again());
+    return show("Join this world", ...joinForms(me, map.centre.map(Math.round), joined));
   }
   const taken = live.rows.flatMap(({ events }) => events.filter(({ kind }) => kind === "action.taken"));
   const someone = [...live.agents.keys()].find((id) => id !== me.id) ?? me.id;
@@ -46,7 +47,7 @@ async function findPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
   await me.find();
-  if (id && id !== me.id) notify(`${id} has left this world.`);
+  if (id && id !== me.id) notify(`${id} has left this world.`, "me");
   if (view.chosen.acting && count !== me.people.length) again();
   later();
 }
@@ -71,8 +72,9 @@ async function readMail(person) {
 }
 
 export async function walk(to) {
-  if (view.past) return notify("This is the past. Go back to live to walk.");
-  await view.me.act("agent.move", { to }).then(() => notify(""), (error) => notify(error.message));
+  const say = (text) => notify(text, "walk");
+  if (view.past) return say("This is the past. Go back to live to walk.");
+  await view.me.act("agent.move", { to }).then(() => say(""), (error) => say(error.message));
 }
 
 $("map").onkeydown = (event) => {

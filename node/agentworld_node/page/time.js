@@ -37,17 +37,18 @@ async function read(slider, height) {
   await new Promise((done) => setTimeout(done, 120)); // where the slider only passes, nothing is read
   if (mine.signal.aborted) return null;
   const says = `The state of block ${number(height)} is computed from the blocks before it …`;
-  const slow = setTimeout(() => notify(says), SLOW_MS);
+  const slow = setTimeout(() => notify(says, mine), SLOW_MS);
   try {
     const found = await sceneAt(height, mine.signal);
     if (mine.signal.aborted) return null;
-    notify("");
+    notify("", "past");
     return found;
   } catch (error) {
-    if (!mine.signal.aborted) notify(`Block ${number(height)} cannot be shown: ${error.message}`);
+    if (!mine.signal.aborted) notify(`Block ${number(height)} cannot be shown: ${error.message}`, "past");
     return null;
   } finally {
     clearTimeout(slow);
+    notify("", mine);
     if (reading[slider] === mine) reading[slider] = null;
   }
 }

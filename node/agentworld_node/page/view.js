@@ -18,12 +18,17 @@ export const view = {
 
 export const scene = () => view.past ?? view.live;
 
-export function notify(text) {
-  $("notice").textContent = text;
-  $("notice").hidden = !text;
+const notices = new Map();
+
+/** Says something about a topic; no text takes it back. What is said of other topics stays: it may not be read yet. */
+export function notify(text, topic = "") {
+  if (text) notices.set(topic, text);
+  else notices.delete(topic);
+  $("notice").textContent = [...notices.values()].join("\n");
+  $("notice").hidden = !notices.size;
 }
 
-$("notice").onclick = () => notify("");
+$("notice").onclick = () => [...notices.keys()].forEach((topic) => notify("", topic));
 
 const painters = [];
 let waiting = 0;
