@@ -11,54 +11,53 @@ A home is a folder on one machine or a namespace on Kubernetes. One pass takes t
 
 Each pass starts from what is there, so a home that is killed anywhere continues with its next pass. What is signed is
 stored before any node receives it: no epoch gets a second document while the first may still come into force.
-
-Where people keep governance keys elsewhere, a document may lack signatures. It then waits where all signers find it,
-and each pass takes over what they have signed. In a shared world every document lacks some at first: nodes pass it to
-the other parties' homes, each of which signs what ``agentworld_core.membership.cosigning`` says.
+Signatures that the home cannot give itself ``agentworld_client.signatures`` collects.
 """
 
 from __future__ import annotations
 
 import asyncio
-import functools
 import logging
-from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Iterable, Mapping
 from dataclasses import field, replace
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any
 
 from agentworld_client.clock import parse_time
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.home import Home, Signed
+from agentworld_client.home import needs_new_key as needs_new_key  # noqa: PLC0414 - programs import these from here
+from agentworld_client.signatures import Collector, PartyCollector, governance_names, governance_signers
+from agentworld_client.signatures import draft_of_genesis as draft_of_genesis  # noqa: PLC0414
+from agentworld_client.signatures import make_genesis as make_genesis  # noqa: PLC0414
+from agentworld_client.signatures import sign_for_governance as sign_for_governance  # noqa: PLC0414
+from agentworld_client.signatures import with_signatures as with_signatures  # noqa: PLC0414
 from agentworld_client.status import NodeStatus, in_step
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.cosigning import Cosigner, History
 from agentworld_core.membership.directory import (
     FORKED,
     OUTDATED,
     DirectoryChanges,
     check_next_directory,
-    check_proposal,
     check_threshold,
     find_member,
     is_shared,
     revoked_key,
     trusted_key_ids,
 )
-from agentworld_core.membership.drafts import Draft, read_draft, same_document
+from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation
-from agentworld_core.membership.rotation import KeyRing, NodeReport, Rotation, RotationProgress, Wait
-from agentworld_core.messages import Directory, Genesis, GenesisModule, KeyEntry, Revocation, RevokedKey
-from agentworld_core.planning.cluster import NodePlan, Topology
-from agentworld_core.planning.genesis import build_genesis, sign_genesis
+from agentworld_core.membership.rotation import NodeReport, Rotation, Wait
+from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
+from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.membership import (
     FORCE_REVOKE,
     SIGNED_AT_ONCE,
     MembershipInputs,
     RevocationPlan,
-    RevocationRequest,
     UpkeepPlan,
     build_next,
     keys_in_use,
@@ -69,7 +68,7 @@ from agentworld_core.planning.membership import (
     plan_membership,
     plan_revocations,
 )
-from agentworld_core.signing import Ed25519Signer, add_signature, signed_bytes, verify_bytes
+from agentworld_core.signing import signed_bytes, verify_bytes
 
 log = logging.getLogger(__name__)
 
@@ -80,76 +79,6 @@ _NAME_TAKEN = (
     "put a copy of it back, or have the others admit a new card with --replace. If this home never was the party"
     " {party}, that name is taken: choose another"
 )
-
-_T = TypeVar("_T")
-_Signable = TypeVar("_Signable", Directory, Revocation)
-
-
-@dataclass(frozen=True, kw_only=True)
-class Signed:
-    """Documents that governance has signed: revocations by key id, and the directory that is on its way."""
-
-    revocations: Mapping[str, Revocation] = field(default_factory=dict)
-    directory: Directory | None = None
-
-
-class HasSigners(Protocol):
-    """Private keys of one world, by name of the MembershipKey."""
-
-    def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
-        """Returns the private keys that exist, by generation."""
-        ...
-
-
-class Home(HasSigners, Protocol):
-    """Private keys, signed documents and nodes of one world; keys go by name of the MembershipKey."""
-
-    def ring(self, key: str) -> KeyRing:
-        """Returns the generations of a key."""
-        ...
-
-    async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
-        """Takes up a copy of one of these keys, which nodes trust and ``signers`` lacks, the newest first.
-
-        Where there is none InvalidField says what to restore.
-        """
-        ...
-
-    async def make_key(self, key: MembershipKey, generation: int) -> None:
-        """Makes and stores the private key of a generation; one that exists stays. InvalidField when it cannot be."""
-        ...
-
-    async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
-        """Stores how far a rotation is, and which generation signs."""
-        ...
-
-    async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
-        """Makes a validator's key folder hold these private keys, and name the one to sign with."""
-        ...
-
-    async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
-        """Destroys private keys; their public halves stay known."""
-        ...
-
-    def signed(self) -> Signed:
-        """Returns the documents as stored last."""
-        ...
-
-    async def store(self, signed: Signed) -> None:
-        """Stores the documents, where they differ."""
-        ...
-
-    def unsigned(self) -> Mapping[str, bytes]:
-        """Returns the files where documents wait for signatures, by name; anybody may have written them."""
-        ...
-
-    async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
-        """Leaves these files alone there; one that was written since ``unsigned`` stays for the next pass."""
-        ...
-
-    def client(self, node: str) -> GatewayClient:
-        """Returns the connection to a node that has reported."""
-        ...
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -240,11 +169,8 @@ class _Driver:
         self._topology = seen.topology
         self._keys = {key.name: key for key in keys_in_use(seen.topology)}
         self._validators = [node for node in seen.topology.nodes if node.kind == "validator"]
-        self._brought: list[Draft] = []
-        self._copies: list[Draft] = []
         self._history = History()
         self._elsewhere: list[str] = []
-        self._passed: list[Directory | Revocation] = []
         self._reports = {
             name: NodeReport(
                 epoch=status.directory.epoch,
@@ -261,8 +187,6 @@ class _Driver:
     async def run(self, before: MembershipPass, *, acting: bool) -> MembershipPass:
         # 1. Follow the directories.
         signed = self._home.signed()
-        self._brought = _copies(self._home)
-        self._copies = [*before.unsigned, *self._brought]
         proven = await self._directory_in_force(before)
         behind = proven is not None and self._is_behind(proven)
         current = None if behind else proven
@@ -294,12 +218,8 @@ class _Driver:
     ) -> MembershipPass:
         # 2. Revoke.
         statements = {**signed.revocations, **await self._learned(current, signed.revocations)}
-        if is_shared(current):
-            self._passed = await self._passed_by_nodes()
-            others = self._cosigner(current, statements, acting=acting).waiting(self._brought, self._passed)
-            self._copies += others
-        else:
-            others = self._prepared_by_people(current, self._brought, statements)
+        collector = self._collector(current, before, acting=acting)
+        others = await collector.of_others(statements)
         complete = [draft.document for draft in others if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
         found = replace(
@@ -312,13 +232,13 @@ class _Driver:
             refused_until_ms=before.refused_until_ms,
         )
         if acting:
-            found = await self._revoke(current, found, signed)
+            found = await self._revoke(current, found, signed, collector)
         else:
             found = replace(found, unsigned=before.unsigned)
         # 3. Plan. A signed directory that trusts a key which was revoked since may not follow any more.
         revoked = [item.key_id for item in _revoked(current, found.statements)]
         if signed.directory is not None and may_follow(current, signed.directory, revoked):
-            found = replace(found, pending=self._signed_since(current, signed.directory, found.statements))
+            found = replace(found, pending=collector.signed_since(signed.directory, found.statements))
         if found.pending is None:
             found = replace(found, pending=next((item for item in complete if isinstance(item, Directory)), None))
         plan = plan_membership(self._inputs(current, found))
@@ -326,15 +246,26 @@ class _Driver:
         # 4. to 6. Change keys, publish the next directory, write key folders.
         if not acting:
             return found
-        found = await self._carry_out(current, found, plan)
+        found = await self._carry_out(current, found, plan, collector)
         mine = [draft.file_name for draft in found.unsigned]
         waiting = (*found.unsigned, *(draft for draft in others if draft.lacks() and draft.file_name not in mine))
-        cosigner = self._cosigner(current, found.statements) if is_shared(current) else None
-        decided = cosigner.decisions([*others, *self._brought]) if cosigner else []
-        await self._home.save_unsigned({draft.file_name: draft.encode() for draft in (*decided, *waiting)})
-        if cosigner is not None:
-            await self._offer(cosigner, waiting, found.statements)
+        await collector.keep(waiting, found.statements)
         return replace(found, unsigned=waiting)
+
+    def _collector(self, current: Directory, before: MembershipPass, *, acting: bool) -> Collector:
+        if not is_shared(current):
+            return Collector(self._home, self._topology, current, before.unsigned)
+        cosigner = Cosigner(
+            party=self._topology.party,
+            current=current,
+            history=self._history,
+            revoked=[item.key_id for item in current.revoked],
+            signers=governance_signers(self._home, self._topology) if acting else [],
+            key_ids=self._key_ids(),
+            peer_ids=list(self._seen.peer_ids.values()),
+            now_ms=self._seen.now_ms,
+        )
+        return PartyCollector(self._home, self._topology, cosigner, before.unsigned, sorted(self._reports))
 
     # Step 1: the directory in force, and what follows from it
 
@@ -402,7 +333,7 @@ class _Driver:
         No directory says whose a key is. It was that of who has signed with it, and where nobody is known to have, it
         may be that of everybody who has none.
         """
-        names, _ = _governance_names(self._home, self._topology)
+        names, _ = governance_names(self._home, self._topology)
         trusted = [key for key in current.governance if key.key_id not in revoked]
         unknown = [key for key in trusted if key.key_id not in names]
         if is_shared(current):
@@ -518,14 +449,25 @@ class _Driver:
                     found[statement.key_id] = statement
         return found
 
-    async def _revoke(self, current: Directory, found: MembershipPass, signed: Signed) -> MembershipPass:
+    async def _revoke(
+        self, current: Directory, found: MembershipPass, signed: Signed, collector: Collector
+    ) -> MembershipPass:
         """Signs the revocations that are due, and gives each node those that it does not confirm."""
         statements, wrong, drafts = dict(found.statements), list(found.wrong_keys), []
         for request in found.revocations.sign:
             key_id = request.entry.key_id
+            unsigned = Revocation(
+                world_id=current.world_id,
+                key_id=key_id,
+                reason=request.entry.reason,
+                revoked_at_ms=self._seen.now_ms,
+                requester_id=request.key,
+                signatures=(),
+            )
             try:
-                statement = self._revocation(current, request, statements)
-                draft = self._waiting(statement, current, statements)
+                wished_ms = time_of_manifest(request.entry.at, field="spec.revoked")
+                statement = collector.revocation(unsigned, wished_ms, statements)
+                draft = collector.waiting(statement, statements)
                 if draft is None:
                     check_threshold(statement, current)
             except AgentWorldError as error:
@@ -548,119 +490,6 @@ class _Driver:
             moved=len(statements) > len(found.statements) or (lacking > SIGNED_AT_ONCE and not refusals),
             unsigned=tuple(drafts),
         )
-
-    def _revocation(self, current: Directory, request: RevocationRequest, revoked: Collection[str]) -> Revocation:
-        """Returns the signed revocation; its own key signs only where the others do not reach the threshold."""
-        unsigned = Revocation(
-            world_id=current.world_id,
-            key_id=request.entry.key_id,
-            reason=request.entry.reason,
-            revoked_at_ms=time_of_manifest(request.entry.at, field="spec.revoked") or self._seen.now_ms,
-            requester_id=request.key,
-            signatures=(),
-        )
-        begun = [copy.document for copy in self._copies if isinstance(copy.document, Revocation)]
-        if is_shared(current):
-            # From its time on it waits for the others, whatever the manifest says; then it is made anew.
-            cosigner = self._cosigner(current, revoked)
-            begun = [item for item in begun if item.requester_id == request.key and cosigner.fits(item)]
-            unsigned = replace(unsigned, revoked_at_ms=self._seen.now_ms)
-        if is_shared(current) or not request.entry.at:
-            # The statement that people are signing already has a time.
-            times = (item.revoked_at_ms for item in begun if item.key_id == unsigned.key_id)
-            unsigned = replace(unsigned, revoked_at_ms=next(times, unsigned.revoked_at_ms))
-        others = [*revoked, request.entry.key_id]
-        statement = sign_for_governance(self._home, self._topology, unsigned, current.governance, revoked=others)
-        if len(statement.signatures) < current.governance_threshold:
-            statement = sign_for_governance(self._home, self._topology, unsigned, current.governance, revoked=revoked)
-        return self._with_copies(statement, current, revoked)
-
-    # Documents that lack signatures
-
-    def _with_copies(self, document: _Signable, current: Directory, revoked: Collection[str]) -> _Signable:
-        """Returns a document with the signatures that people have given copies of it, as far as it lacks any."""
-        draft = self._waiting(document, current, revoked)
-        if draft is None:
-            return document
-        return cast("_Signable", functools.reduce(Draft.merged, self._copies, draft).document)
-
-    def _waiting(self, document: Directory | Revocation, current: Directory, revoked: Collection[str]) -> Draft | None:
-        """Returns the draft of a document that lacks signatures which keys that are kept elsewhere can give."""
-        if is_shared(current):
-            draft = self._cosigner(current, revoked).draft(document)
-            return draft if draft.lacks() else None
-        names, elsewhere = _governance_names(self._home, self._topology)
-        draft = Draft(document=document, current=current, revoked=tuple(sorted(revoked)), names=names)
-        return draft if any(key.key_id in elsewhere for lack in draft.lacks() for key in lack.keys) else None
-
-    def _prepared_by_people(
-        self, current: Directory, brought: Iterable[Draft], revoked: Collection[str]
-    ) -> list[Draft]:
-        """Returns the documents that people have put where signers find them, once one of governance has signed."""
-        found: dict[str, Draft] = {}
-        names, _ = _governance_names(self._home, self._topology)
-        for copy in brought:
-            document = copy.document
-            if isinstance(document, Revocation):
-                fits = document.world_id == current.world_id and document.key_id not in revoked
-            else:
-                fits = isinstance(document, Directory) and may_follow(current, document, revoked)
-            if fits:
-                # Who may sign follows from what is in force here, and not by what the file says.
-                draft = replace(copy, current=current, revoked=tuple(sorted(revoked)), names=names)
-                draft = functools.reduce(Draft.merged, self._copies, draft)
-                if draft.document.signatures:
-                    found.setdefault(draft.file_name, draft)
-        return list(found.values())
-
-    def _signed_since(self, current: Directory, pending: Directory, revoked: Collection[str]) -> Directory | None:
-        """Returns the stored next epoch with what people have signed since.
-
-        None when they have taken its draft away: another one is made, of what is wished for now.
-        """
-        draft = self._waiting(pending, current, revoked)
-        if draft is None:
-            return pending
-        if draft.file_name not in self._home.unsigned():
-            return None
-        return self._with_copies(pending, current, revoked)
-
-    # Documents of a shared world
-
-    def _cosigner(self, current: Directory, revoked: Collection[str], *, acting: bool = True) -> Cosigner:
-        signers = governance_signers(self._home, self._topology) if acting else []
-        return Cosigner(
-            party=self._topology.party,
-            current=current,
-            history=self._history,
-            revoked={*revoked, *(item.key_id for item in current.revoked)},
-            signers=signers,
-            key_ids=self._key_ids(),
-            peer_ids=list(self._seen.peer_ids.values()),
-            now_ms=self._seen.now_ms,
-        )
-
-    async def _passed_by_nodes(self) -> list[Directory | Revocation]:
-        """Returns the documents that any party offers, as the nodes here have heard them."""
-        found: list[Directory | Revocation] = []
-        for name in sorted(self._reports):
-            try:
-                found += [item for item in await self._home.client(name).drafts() if item not in found]
-            except AgentWorldError as error:
-                log.warning("the documents that wait at node %s: %s", name, error)
-        return found
-
-    async def _offer(self, cosigner: Cosigner, waiting: Iterable[Draft], statements: Mapping[str, Revocation]) -> None:
-        """Has the nodes pass on what was signed here."""
-        offered = [draft.document for draft in waiting if cosigner.offers(draft, self._passed)]
-        # Nodes take no second revocation of a key, so a home that still collects signatures for one gets them this way.
-        begun = [item.key_id for item in self._passed if isinstance(item, Revocation)]
-        offered += [item for key_id, item in statements.items() if key_id in begun and item not in self._passed]
-        for document in [item for item in offered if not isinstance(item, Genesis)]:
-            for name in sorted(self._reports):
-                # A node that is a block ahead refuses it, and one of an earlier release passes nothing on.
-                if refusal := await _refusal(name, self._home.client(name).offer_draft(document)):
-                    log.debug("node %s passes no document on: %s", name, refusal.error)
 
     async def _publish_revocations(
         self, current: Directory, statements: Mapping[str, Revocation]
@@ -720,7 +549,9 @@ class _Driver:
 
     # Steps 4 to 6: keys, the next directory, key folders
 
-    async def _carry_out(self, current: Directory, found: MembershipPass, plan: UpkeepPlan) -> MembershipPass:
+    async def _carry_out(
+        self, current: Directory, found: MembershipPass, plan: UpkeepPlan, collector: Collector
+    ) -> MembershipPass:
         """Does what the plan asks for; whatever fails is tried again in the next pass."""
         active = {**found.active, **dict(plan.switch)}
         due, wrong = [], list(found.wrong_keys)
@@ -743,7 +574,7 @@ class _Driver:
             moved=bool(found.moved or plan.make or plan.switch),
             due_ms=tuple(until for until in due if until is not None),
         )
-        found = await self._publish_directory(current, found, plan.publish)
+        found = await self._publish_directory(current, found, plan.publish, collector)
         active = await self._write_key_folders(active, plan.rotations.values())
         for name, key_id in plan.ended:
             # No node finds it in its key folder any more.
@@ -751,21 +582,19 @@ class _Driver:
         return replace(found, active=active)
 
     async def _publish_directory(
-        self, current: Directory, found: MembershipPass, changes: DirectoryChanges | None
+        self, current: Directory, found: MembershipPass, changes: DirectoryChanges | None, collector: Collector
     ) -> MembershipPass:
         """Signs the next epoch when one is due and none is on its way, and submits the one that is."""
         before = found
         announced = any(report.pending_epoch > current.epoch for report in self._reports.values())
         if changes is not None and found.pending is None and not announced and found.refused_directory is None:
             try:
-                proposed = self._next_directory(current, changes, found.statements)
+                proposed = collector.directory(build_next(current, changes, now_ms=self._seen.now_ms), found.statements)
             except AgentWorldError as error:
                 log.warning("directory epoch %d of %s: %s", current.epoch + 1, current.world_id, error)
                 found = replace(found, refused_directory=Refusal(error=error))
             else:
-                draft = self._waiting(proposed, current, found.statements) if is_shared(current) else None
-                if draft is not None:
-                    # Others propose for this epoch too, and a block decides. So it binds this home to nothing.
+                if not collector.binds and (draft := collector.waiting(proposed, found.statements)):
                     return replace(found, unsigned=(*found.unsigned, draft))
                 log.info("directory epoch %d of %s: %s", proposed.epoch, proposed.world_id, proposed.reason)
                 found = replace(found, pending=proposed, moved=True)
@@ -776,7 +605,7 @@ class _Driver:
         if self._home.signed().directory != found.pending:
             # It cannot be stored. If a node had it, a second document could be signed for its epoch.
             return before
-        draft = self._waiting(found.pending, current, found.statements)
+        draft = collector.waiting(found.pending, found.statements)
         if draft is not None:
             return replace(found, unsigned=(*found.unsigned, draft))
         refusal = await self._submit(found.pending)
@@ -784,22 +613,9 @@ class _Driver:
             return found
         # Nothing can put it in force any more, so another may be signed for its epoch.
         await self._home.store(replace(signed, directory=None))
-        if is_shared(current) and refusal.error.reason in (FORKED, OUTDATED):
+        if not collector.binds and refusal.error.reason in (FORKED, OUTDATED):
             return replace(found, pending=None)  # another party was first
         return replace(found, pending=None, refused_directory=refusal, refused_until_ms=self._seen.now_ms + REFUSED_MS)
-
-    def _next_directory(
-        self, current: Directory, changes: DirectoryChanges, statements: Mapping[str, Revocation]
-    ) -> Directory:
-        """Returns the signed next epoch; a change of governance needs the signatures of the old keys and the new."""
-        unsigned = build_next(current, changes, now_ms=self._seen.now_ms)
-        if is_shared(current):
-            return cast("Directory", self._cosigner(current, statements).proposal(unsigned, self._copies).document)
-        trusted = (*current.governance, *unsigned.governance)
-        proposed = sign_for_governance(self._home, self._topology, unsigned, trusted, revoked=statements)
-        check = check_next_directory if self._waiting(proposed, current, statements) is None else check_proposal
-        check(current, proposed)
-        return proposed
 
     async def _submit(self, pending: Directory) -> Refusal | None:
         """Gives the directory to every node that lacks it; returns a refusal when every node refuses it for good."""
@@ -867,26 +683,6 @@ def _revoked(current: Directory, statements: Mapping[str, Revocation]) -> tuple[
     return tuple(known[key_id] for key_id in sorted(known))
 
 
-def sign_for_governance(
-    home: Home, topology: Topology, document: _T, trusted: Iterable[KeyEntry], *, revoked: Collection[str]
-) -> _T:
-    """Returns the document signed with every governance key of the home that is trusted and not revoked.
-
-    Keys that the World no longer names sign too: the directory in force trusts them until the next one.
-    """
-    wanted = [key.key_id for key in trusted if key.key_id not in revoked]
-    for signer in governance_signers(home, topology):
-        if signer.key_id in wanted:
-            document = add_signature(document, signer)
-    return document
-
-
-def governance_signers(home: HasSigners, topology: Topology) -> list[Ed25519Signer]:
-    """Returns the governance keys of which the home has the private half."""
-    governance = [key.name for key in topology.keys if key.spec.purpose == "Governance"]
-    return [signer for name in governance for signer in home.signers(name).values()]
-
-
 async def follow_directories(node: GatewayClient, known: Directory, epoch: int) -> Directory:
     """Returns the directory of an epoch, as a node proves it from one that is known.
 
@@ -907,73 +703,3 @@ def time_of_manifest(text: str, *, field: str) -> int:
     if milliseconds is None:
         raise InvalidField("is not a time", field=field, value=text, remedy="write it as 2026-01-31T12:00:00Z")
     return milliseconds
-
-
-def make_genesis(
-    home: Home, topology: Topology, peer_ids: Mapping[str, str], *, now_ms: int, modules: Sequence[GenesisModule] = ()
-) -> Genesis | None:
-    """Returns the genesis of a world with all signatures that there are, None while a key or an identity is missing.
-
-    Where governance keys are kept elsewhere it may lack some: it is then to wait as a ``Draft``.
-    """
-    rings = {name: home.ring(name) for name in (*topology.governance_keys, *(node.key for node in topology.members))}
-    keys = {name: ring.newest for name, ring in rings.items() if ring.newest is not None}
-    if len(keys) < len(rings) or any(node.name not in peer_ids for node in topology.members):
-        return None
-    built = build_genesis(topology, peer_ids, keys, created_at_ms=now_ms, modules=modules)
-    held = {signer.key_id: signer for name in topology.governance_keys for signer in home.signers(name).values()}
-    signers = [held[key.key_id] for name in topology.governance_keys if (key := keys[name]).key_id in held]
-    if len(signers) >= built.directory.governance_threshold or len(signers) == len(topology.governance_keys):
-        return sign_genesis(built, signers)
-    copies = _copies(home)
-    for copy in copies:
-        # People may be signing it already; then it has a time. All else has to be what is wished for now.
-        if isinstance(copy.document, Genesis):
-            begun_ms = copy.document.created_at_ms
-            begun = build_genesis(topology, peer_ids, keys, created_at_ms=begun_ms, modules=modules)
-            if same_document(Draft(document=begun), copy):
-                built = begun
-    draft = draft_of_genesis(home, topology, built)
-    draft = functools.reduce(Draft.signed, signers, functools.reduce(Draft.merged, copies, draft))
-    return cast("Genesis", draft.document)
-
-
-def needs_new_key(key: str, key_id: str, generation: int) -> InvalidField:
-    """Returns the error that a generation cannot be made of the public key that another one has."""
-    return InvalidField(
-        f"generation {generation} of {key} needs another key than {key_id}, which an earlier one has",
-        field="spec.publicKey",
-        remedy=f"set generation to {generation}, and publicKey to that of a new key",
-    )
-
-
-def draft_of_genesis(home: Home, topology: Topology, genesis: Genesis) -> Draft:
-    """Returns a genesis as people get it to sign."""
-    return Draft(document=genesis, names=_governance_names(home, topology)[0])
-
-
-def with_signatures(home: Home, topology: Topology, draft: Draft) -> Draft:
-    """Returns a document as people get it to sign, with the signatures that have come."""
-    draft = replace(draft, names=_governance_names(home, topology)[0])
-    return functools.reduce(Draft.merged, _copies(home), draft)
-
-
-def _governance_names(home: Home, topology: Topology) -> tuple[dict[str, str], set[str]]:
-    """Returns the MembershipKey of each governance key by key id, and the ids of those whose private half is not here.
-
-    A key that is lost is not among them: nothing is known of it any more.
-    """
-    rings = {key.name: home.ring(key.name) for key in topology.keys if key.spec.purpose == "Governance"}
-    names = {entry.key_id: name for name, ring in rings.items() for entry in ring.generations}
-    return names, names.keys() - {signer.key_id for name in rings for signer in home.signers(name).values()}
-
-
-def _copies(home: Home) -> list[Draft]:
-    """Returns what lies where documents wait for signatures, without files that are something else."""
-    found = []
-    for name, data in sorted(home.unsigned().items()):
-        try:
-            found.append(read_draft(data, file=name))
-        except InvalidField as error:
-            log.warning("%s", error)
-    return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from agentworld_client.membership_driver import HasSigners
+from agentworld_client.home import HasSigners
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.cards import Card, Invitation
 from agentworld_core.membership.directory import key_entry

@@ -15,18 +15,11 @@ from pathlib import Path
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import monotonic_ms, unix_ms
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.home import Signed
 from agentworld_client.judge import Situation
 from agentworld_client.kept_keys import as_applied, seal
-from agentworld_client.membership_driver import (
-    MembershipPass,
-    Observation,
-    Signed,
-    draft_of_genesis,
-    drive_membership,
-    governance_signers,
-    make_genesis,
-    with_signatures,
-)
+from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
+from agentworld_client.signatures import draft_of_genesis, governance_signers, make_genesis, with_signatures
 from agentworld_client.status import NodeStatus, height_to_have, reached_height
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -256,7 +249,7 @@ def has_left(node: NodePlan, seen: Pass) -> bool:
 
 
 class MachineHome:
-    """Gives the membership driver the keys and documents of a folder (``membership_driver.Home``)."""
+    """Gives the membership driver the keys and documents of a folder (``agentworld_client.home.Home``)."""
 
     def __init__(self, folder: WorldFolder, poller: StatusPoller, topology: Topology):
         self._folder = folder

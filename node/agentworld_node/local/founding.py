@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import cast
 
-from agentworld_client.membership_driver import governance_signers
+from agentworld_client.signatures import governance_signers
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import Invitation

@@ -47,8 +47,8 @@ from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
 from agentworld_client.files import write_whole
+from agentworld_client.home import Signed, needs_new_key
 from agentworld_client.kept_keys import Kept, KeptKey
-from agentworld_client.membership_driver import Signed, needs_new_key
 from agentworld_client.system_errors import reason_of, remedy_of, system_refused
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat

@@ -15,8 +15,8 @@ from typing import Any
 from agentworld_client.bucket_copy import Copy, check_voters, find_copy, identity_secrets, last_directory
 from agentworld_client.bucket_source import BucketSource
 from agentworld_client.clock import timestamp, unix_ms
+from agentworld_client.home import Signed
 from agentworld_client.kept_keys import Kept
-from agentworld_client.membership_driver import Signed
 from agentworld_client.renewal import keys_to_go_on, renew_validators
 from agentworld_client.restored import Restored
 from agentworld_client.unsigned_copy import members_lacking, world_named

@@ -14,7 +14,7 @@ import logging
 from agentworld_client import conditions as reasons
 from agentworld_client.conditions import listing
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.membership_driver import sign_for_governance
+from agentworld_client.signatures import sign_for_governance
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import check_threshold, find_member

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from agentworld_client import keys as key_files
 from agentworld_client.clock import unix_ms
-from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership, governance_signers
+from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
 from agentworld_client.party import card_of
+from agentworld_client.signatures import governance_signers
 from agentworld_client.status import NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound
@@ -108,7 +109,7 @@ class NodeClient:
 
 
 class Party(Store):
-    """One home (``membership_driver.Home``) with its manifests; it is killed now and then, in the middle of a pass."""
+    """One home (``home.Home``) with its manifests; it is killed now and then, in the middle of a pass."""
 
     def __init__(self, world: World, name: str, validators: list[str]):
         super().__init__(None)

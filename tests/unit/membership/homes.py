@@ -7,7 +7,9 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.membership_driver import MembershipPass, Observation, Signed, drive_membership, make_genesis
+from agentworld_client.home import Signed
+from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
+from agentworld_client.signatures import make_genesis
 from agentworld_client.status import IN_SYNC, LAGGING, Epoch, NodeStatus
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
@@ -75,7 +77,7 @@ class Killed(BaseException):
 
 
 class Store:
-    """The driver's home (``membership_driver.Home``) as a dictionary; it may be killed before or after any write."""
+    """The driver's home (``home.Home``) as a dictionary; it may be killed before or after any write."""
 
     def __init__(self, chain: Chain):
         self.entries: dict[tuple[Any, ...], Any] = {}

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.membership_driver import Signed
+from agentworld_client.home import Signed
 from agentworld_client.party import invitation_to
 from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
