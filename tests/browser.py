@@ -20,6 +20,16 @@ import pytest
 from tests.integration.worlds import until
 from tests.system_packages import provide
 
+HOLD = """{
+  const [ask, released] = [fetch, new Promise((done) => (window.release = done))];
+  window.held = 0;
+  window.fetch = async (address, options) => {
+    const answer = await ask(address, options);
+    if (String(address).includes(PART) && held++ < MOST) await released;
+    return answer;
+  };
+}"""
+
 
 class Page(ABC):
     """A page of a browser; ``problems`` are its uncaught errors and what it was not allowed to load or do."""
@@ -97,12 +107,18 @@ class Page(ABC):
         """Clicks on the first element that the selector names and that has the text, as soon as it is seen."""
         await self.shows(selector, text)
         found = f"[...document.querySelectorAll({json.dumps(selector)})]"
-        await self.run(f"{found}.find((one) => one.innerText.includes({json.dumps(text)})).click()")
+        script = f"{found}.find((one) => one.innerText.includes({json.dumps(text)})).click(), true"
+        await until(lambda: self.run(script), f"{selector} with the text {text!r} is clicked")
 
     async def put(self, selector: str, value: object) -> None:
-        """Gives an input a value, as a person does."""
+        """Gives an input a value, as a person does, as soon as it is there."""
         script = f"const one = document.querySelector({json.dumps(selector)}); one.value = {json.dumps(value)};"
-        await self.run(f"{{ {script} one.dispatchEvent(new Event('input', {{ bubbles: true }})); }}")
+        script = f"{{ {script} one.dispatchEvent(new Event('input', {{ bubbles: true }})); true; }}"
+        await until(lambda: self.run(script), f"{selector} is filled in")
+
+    async def hold(self, part: str = "", most: int = 10**9) -> None:
+        """Holds back so many answers whose address has this part, until ``release()``; ``held`` counts all such."""
+        await self.run(HOLD.replace("PART", json.dumps(part)).replace("MOST", str(most)))
 
 
 class Chromium(Page):
@@ -175,7 +191,8 @@ class Firefox(Page):
     @staticmethod
     async def socket(profile: Path, session: aiohttp.ClientSession) -> str | None:
         note = profile / "WebDriverBiDiServer.json"
-        return f"ws://127.0.0.1:{json.loads(note.read_text())['ws_port']}/session" if note.exists() else None
+        said = note.read_text() if note.exists() else ""  # it is there before it is written
+        return f"ws://127.0.0.1:{json.loads(said)['ws_port']}/session" if said.rstrip().endswith("}") else None
 
     async def begin(self) -> None:
         await self.call("session.new", capabilities={})

@@ -16,7 +16,7 @@ from tests.browser import Chromium, page
 from tests.integration.blackbox.isolation import is_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
 from tests.integration.test_playing import join
-from tests.integration.worlds import CLI
+from tests.integration.worlds import CLI, until
 
 HOST = "198.18.0.10"
 THERE = ("nsenter", f"--net={NAMESPACES / 'host'}")
@@ -48,7 +48,9 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
             await session.get(f"http://{HOST}:8080/v1/status")
     async with page(folder, Guest) as seen:
         await seen.open(f"https://{HOST}:8443/")
-        await seen.click("#details-button")  # of the browser's warning
+        await seen.shows("#details-button", "")  # of the browser's warning
+        await until(lambda: seen.run("document.readyState === 'complete'"), "the warning takes clicks")
+        await seen.click("#details-button")
         await seen.click("#proceed-link")
         await seen.shows("body", "This world is open only by a link of its host")
 
@@ -58,7 +60,7 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         seen.problems.clear()
         await seen.click("#act", "Join")
         await join(seen, "ivy")
-        await seen.shows("#events li", "joined")
+        await seen.shows("#agents li", "ivy")
         await seen.shows("#details-title", "ivy")
         await seen.run("document.querySelector('#map').focus()")
         await seen.press("ArrowRight")

@@ -42,6 +42,7 @@ async def test_a_person_joins_walks_and_looks_at_the_past(tmp_path: Path, browse
         await seen.shows("#details", "✓ The action and its receipt are in block 1")
 
         await seen.click("#compare")
+        await seen.shows("#live", "Back to live")
         await seen.shows("#changes li", "agent ivy new: position 1, 0")
         await seen.put("#other", 1)
         await seen.shows("#changes li", "agent ivy position 0, 0 → 1, 0")
@@ -132,6 +133,7 @@ async def test_rows_are_seen_at_their_module_and_agent_and_where_they_change(tmp
             await seen.shows("#modules", "players 61 rows")
             for _ in range(2):
                 await ada.act("town.pay")
+        await seen.shows("#when", "Block 4")
         await seen.click("#modules button", "town")
         await seen.shows("#details tr:nth-child(2)", "0 0")
         await seen.click("#details button", "Show more")

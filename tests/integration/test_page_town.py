@@ -55,9 +55,6 @@ HAS_COLOUR = """(() => {
   const { data } = map.getContext("2d").getImageData(0, 0, map.width, map.height);
   return new Uint32Array(data.buffer).includes(COLOUR);
 })()"""
-HELD = """const [ask, released] = [fetch, new Promise((done) => (window.release = done))];
-window.fetch = (...request) => released.then(() => ask(...request));
-"""
 RED, GREEN = "0xff0000ff", "0xff00ff00"
 
 
@@ -201,6 +198,7 @@ async def test_on_a_phone_people_have_names_wherever_one_goes_and_a_newcomer_is_
         await map_has(seen, "far")
 
         await seen.click("#fit")
+        await until(lambda: seen.run("events.textContent.includes('p80')"), "the page has read what happened before")
         await seen.click("#act", "Join")
         await seen.click("#details button", "Join")
         await seen.shows("#kind", "town.crown town.earn")
@@ -260,7 +258,7 @@ async def test_a_notice_stays_while_a_block_is_read_and_that_of_the_reading_goes
         await settle(gateway, 3)
         await seen.open(f"{gateway}/")
         await seen.shows("#agents li", "p002")
-        await seen.run(f"{{ {HELD} }}")
+        await seen.hold()
         await seen.click("#compare")
         (tmp_path / "broken.json").write_text("{}")
         await seen.give("#moment", tmp_path / "broken.json")
@@ -271,7 +269,7 @@ async def test_a_notice_stays_while_a_block_is_read_and_that_of_the_reading_goes
         assert "is computed" not in await seen.run("notice.innerText")
 
         await seen.click("#notice")
-        await seen.run(f"{{ {HELD} }}")
+        await seen.hold()
         await seen.put("#height", 1)
         await seen.shows("#notice", "The state of block 1 is computed")
         await seen.click("#live")

@@ -70,6 +70,30 @@ async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(
         assert not seen.problems
 
 
+async def test_a_late_answer_about_who_is_here_undoes_nothing_that_was_done_since(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        await seen.open((await local.up()).gateway)
+        await seen.click("#act", "Join")
+        await join(seen, "ivy")
+        await seen.click("#details button", "Add a person")
+        await join(seen, "timo")
+        await seen.shows("#details-title", "timo")
+        await seen.hold("agent/timo", most=1)
+        await seen.click("#details button", "Leave")
+        await seen.click("dialog button", "Leave")
+        await seen.shows("#notice", "timo has left this world")  # as the page finds when it looks a second time
+        await seen.click("#details button", "Add a person")
+        await join(seen, "rosa")
+        await seen.shows("#details-title", "rosa")
+        await seen.click("#details button", "Add a person")
+        await seen.put("#details input", "una")
+        await seen.run("release()")
+        await seen.click("#details button", "Join")
+        await seen.shows("#details-title", "una")
+        await seen.shows("#who", "rosa")
+        assert not seen.problems
+
+
 async def test_key_files_find_their_agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
@@ -123,6 +147,11 @@ async def opened_by(profile: Path, address: str) -> AsyncIterator[Page]:
             yield made
             reading.cancel()
 
+        async def is_closed() -> bool:
+            return await found() is None
+
+        await until(is_closed, "the other page is closed")
+
 
 async def test_one_is_oneself_at_another_address_and_in_a_fork(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
@@ -132,7 +161,7 @@ async def test_one_is_oneself_at_another_address_and_in_a_fork(tmp_path: Path, m
         await seen.open(gateway)
         await seen.click("#act", "Join")
         await join(seen, "rosa")
-        await seen.shows("#act", "Act as rosa")
+        await seen.shows("#details button", "Add a person")  # so her key is stored
 
         await seen.open(by_name)
         await seen.click("#act", "Join")

@@ -163,10 +163,10 @@ ON_THIS_MACHINE = "{\nadmin off\nlocal_certs\nskip_install_trust\nauto_https dis
 async def test_behind_the_proxy_of_the_manual_visitors_need_a_link_too(tmp_path: Path) -> None:
     if missing := provide({"caddy": "caddy"}):
         pytest.skip(missing)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        public = f"https://localhost:{free.getsockname()[1]}"
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         await local.up()
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            public = f"https://localhost:{free.getsockname()[1]}"
         links = await share(local, "--public", public)
         recipe = re.search(r"```caddyfile\n(.*?)```", (ROOT / "docs/sharing.md").read_text(), re.DOTALL)[1]
         recipe = recipe.replace("town.example.org {", f"{public} {{\nbind 127.0.0.1")

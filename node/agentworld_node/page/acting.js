@@ -24,8 +24,9 @@ function store(mode, work) {
     opening.onerror = () => fail(opening.error);
     opening.onsuccess = () => {
       const request = work(opening.result.transaction("agents", mode).objectStore("agents"));
-      request.onsuccess = () => done(request.result);
-      request.onerror = () => fail(request.error);
+      // A request succeeds before anything is stored, and also where the disk then has no room.
+      request.transaction.oncomplete = () => done(request.result);
+      request.transaction.onabort = () => fail(request.transaction.error);
     };
   });
 }
@@ -36,6 +37,8 @@ const entryOf = async (key) => (await get(`v1/state?prefix=${key}&limit=1`)).ent
 export class Myself extends Agent {
   people = null; // each {id, key, publicKey, used, read, mail}; null while the gateway has not said who is here
   kept = []; // also of other worlds, and who has left
+  #asked = 0; // how often `find` has begun,
+  #answered = 0; // and the last of these that has ended
 
   static async of(world, genesis) {
     const me = Object.assign(new Myself({ world, id: null }), { genesis });
@@ -50,8 +53,11 @@ export class Myself extends Agent {
   async find() {
     view.mayAct &&= (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May") !== "look";
     this.trims = ((await entryOf("rules"))?.value.number ?? 0) < MAIL_MAKES_ROOM;
+    const mine = ++this.#asked;
     const kept = view.mayAct ? this.kept.toSorted((a, b) => b.used - a.used) : [];
     const found = await Promise.all(kept.map(({ id }) => entryOf(`agent/${id}`)));
+    if (mine < this.#answered) return; // it may not know of somebody who has joined since
+    this.#answered = mine;
     const here = kept.filter((one, at) => found[at]?.value.public_key === hex(one.publicKey));
     this.people = here.filter((one) => one === here.find(({ id }) => id === one.id));
     if (!this.person) this.be(this.people[0]);

@@ -47,8 +47,8 @@ async function findPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
   await me.find();
-  if (id && id !== me.id) notify(`${id} has left this world.`, "me");
-  if (view.chosen.acting && count !== me.people.length) again();
+  if (id && !me.people.some((one) => one.id === id)) notify(`${id} has left this world.`, "me");
+  if (view.chosen.acting && !view.chosen.joining && count !== me.people.length) again();
   later();
 }
 
