@@ -18,7 +18,8 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.validate import check_alone
 from agentworld_core.manifests.resources import Resource, Validator
-from agentworld_core.membership.directory import check_next_directory, is_shared, missing_voters
+from agentworld_core.membership.directory import check_next_directory, missing_voters
+from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.cluster import Topology
@@ -169,11 +170,16 @@ async def last_directory(source: BucketSource, copy: Copy) -> Directory:
     return copy.directory
 
 
-def check_voters(directory: Directory, key_ids: Collection[str]) -> None:
-    """Raises InvalidField unless enough validators have a key that counts: no others could ever be brought in."""
-    if is_shared(directory) and not any(key.key_id in key_ids for key in directory.governance):
+def check_voters(directory: Directory, key_ids: Collection[str], party: str = "") -> None:
+    """Raises InvalidField unless enough validators have a key that counts: no others could ever be brought in.
+
+    A party needs its governance key alone, with which it replaces all its others.
+    """
+    own = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
+    if (party or own) and not any(key_id in key_ids for key_id in own):
+        says = f"the governance key of {f'a party {party}' if party else 'this party'} is not there"
         remedy = "open the keys in the bucket with --identity FILE; where they are lost, join anew with another card"
-        raise InvalidField("the governance key of this party is not there", field="keys", remedy=remedy)
+        raise InvalidField(says, field="keys", remedy=remedy)
     if missing := missing_voters(directory, key_ids):
         raise InvalidField(
             f"the keys of {', '.join(missing)} are not there, and without them no block can be decided",

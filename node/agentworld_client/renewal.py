@@ -14,7 +14,6 @@ from agentworld_client.bucket_copy import Copy, check_voters, last_directory
 from agentworld_client.bucket_source import BucketSource
 from agentworld_client.kept_keys import Kept, KeptKey
 from agentworld_client.keys import generate
-from agentworld_core.errors import InvalidField
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import (
     DirectoryChanges,
@@ -48,28 +47,24 @@ async def keys_to_go_on(
     Where too few validators have theirs, and ``new_keys`` allows it, they get others, and the directory that names
     these comes with them. Raises InvalidField where nothing could ever be decided.
     """
-    if topology.party:
-        return _keys_of_party(copy, topology, others), None
-    kept = copy.keys(topology) or Kept(manifests=(), keys={}, identities={})
+    kept = (_of_party(copy, topology.party) if topology.party else copy).keys(topology)
+    kept = kept or Kept(manifests=(), keys={}, identities={})
     held = kept.key_ids.union(signer.key_id for signer in others)
-    if new_keys and missing_voters(copy.directory, held):
+    if new_keys and not topology.party and missing_voters(copy.directory, held):
         return renew_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
-    check_voters(copy.directory, held)
+    check_voters(copy.directory, held, topology.party)
     return kept, None
 
 
-def _keys_of_party(copy: Copy, topology: Topology, others: Sequence[Ed25519Signer]) -> Kept:
-    """Returns the keys of one party of a shared world. With its governance key it can replace all its others."""
-    key_id = governance_keys(copy.directory).get(topology.party)
+def _of_party(copy: Copy, party: str) -> Copy:
+    """Returns a copy whose directory names the keys of one party alone."""
+    key_id = governance_keys(copy.directory).get(party)
     own = dataclasses.replace(
         copy.directory,
-        members=parties(copy.directory).get(topology.party, ()),
+        members=parties(copy.directory).get(party, ()),
         governance=tuple(key for key in copy.directory.governance if key.key_id == key_id),
     )
-    kept = dataclasses.replace(copy, directory=own).keys(topology) or Kept(manifests=(), keys={}, identities={})
-    if key_id not in kept.key_ids.union(signer.key_id for signer in others):
-        raise InvalidField(f"the governance key of a party {topology.party} is not there", field="keys")
-    return kept
+    return dataclasses.replace(copy, directory=own)
 
 
 def renew_validators(

@@ -139,7 +139,7 @@ async def restore_world(
             home.take_up(kept)
         held = {signer.key_id for signer in home.all_signers()}
         if not new_keys or topology.party:
-            check_voters(found.copy.directory, held)
+            check_voters(found.copy.directory, held, topology.party)
         home.save_genesis(await source.genesis())
         home.save_signed(Signed(revocations={item.key_id: item for item in found.copy.revocations}))
         home.save_reached(found.copy.height)
