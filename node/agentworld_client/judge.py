@@ -610,6 +610,5 @@ def _on_its_way(pending: Directory) -> str:
 
 
 def _unsigned(now: Situation, drafts: Sequence[Draft]) -> str:
-    """Returns which documents wait, who has to sign them, and the command for the first."""
-    says = _joined(f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts)
-    return f"{says}. Next: {now.how_to_sign(drafts[0])}"
+    """Returns which documents wait, who has to sign them, and by which command."""
+    return _joined(f"{one.title} waits for signatures: {one.missing()}. Next: {now.how_to_sign(one)}" for one in drafts)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import re
@@ -39,7 +40,7 @@ from agentworld_node.cli.directories import differences
 from agentworld_node.cli.local import folder_behind, local_worlds
 from agentworld_node.cli.output import Output, console, print_pairs, print_rows, value_text
 from agentworld_node.input_files import read_file, typed_text
-from agentworld_node.local.home import UNSIGNED, WorldFolder
+from agentworld_node.local.home import UNSIGNED, WorldFolder, locked
 
 governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
 prepare_app = command_group("prepare", "Write a document that governance is to sign.", within=governance_app)
@@ -278,7 +279,9 @@ def write_draft(path: Path, draft: Draft) -> None:
     """Writes a document into a file; InvalidField where that fails."""
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
-        write_whole(path, draft.encode(), mode=0o600)
+        # There the home of a world writes too.
+        with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
+            write_whole(path, draft.encode(), mode=0o600)
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
 

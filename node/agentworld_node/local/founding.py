@@ -29,6 +29,8 @@ from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 MAX_DRAFT_BYTES = 4 * MIB
 """A genesis travels in one request."""
 ANSWER_SECONDS = 30.0
+STARTS_SECONDS = 120.0
+"""With the last signature the founder leaves the meeting, and answers again once its node has started."""
 POLL_SECONDS = 0.25
 
 
@@ -63,7 +65,7 @@ class Meeting:
     async def ask(self, invitation: Invitation, copy: Draft | None = None) -> Draft:
         """Returns the genesis of an invitation as a peer has it; the founder takes the signatures of a copy."""
         loop, wrong = asyncio.get_running_loop(), None
-        deadline = loop.time() + ANSWER_SECONDS
+        deadline = loop.time() + (ANSWER_SECONDS if copy is None else STARTS_SECONDS)
         while loop.time() < deadline:
             for peer_id in self._network.connected():
                 try:

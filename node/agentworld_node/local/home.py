@@ -34,6 +34,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import errno
+import fcntl
 import json
 import logging
 import os
@@ -41,7 +42,7 @@ import re
 import secrets
 import shlex
 import shutil
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -236,14 +237,20 @@ class WorldFolder:
 
     def save_unsigned(self, files: Mapping[str, bytes], *, before: Mapping[str, bytes]) -> None:
         """Leaves these files alone there; one that is no longer as it was ``before`` stays for the next pass."""
-        for name, data in self.unsigned().items():
-            if name not in files and before.get(name) == data:
-                (self.folder / UNSIGNED / name).unlink(missing_ok=True)
-        now = self.unsigned()
-        for name, data in files.items():
-            # What would stay the same is not written: a signature that comes in this moment would be lost.
-            if now.get(name) == before.get(name) != data:
-                self._write(self.folder / UNSIGNED / name, data)
+        if files == before:
+            return
+        folder = self.folder / UNSIGNED
+        try:
+            folder.mkdir(mode=0o700, exist_ok=True)
+            with locked(folder):  # as `governance sign` does: it must not write between this look and what follows
+                now = self.unsigned()
+                for name in [name for name in {**now, **files} if now.get(name) == before.get(name)]:
+                    if name in files:
+                        self._write(folder / name, files[name])
+                    else:
+                        (folder / name).unlink(missing_ok=True)
+        except OSError as error:
+            raise system_refused(error, "a file of the world cannot be written", path=folder) from error
 
     # Keys
 
@@ -625,3 +632,14 @@ def check_links(folder: Path) -> None:
     finally:
         for path in (probe, *links):
             path.unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def locked(folder: Path) -> Iterator[None]:
+    """Waits until nobody else has a folder locked, and keeps it so; raises OSError."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import dataclasses
 import functools
+import itertools
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 from agentworld_client.home import Signed
 from agentworld_client.party import invitation_to
 from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
-from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
+from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import CARD, INVITATION
 from agentworld_core.membership.directory import DirectoryChanges, find_member, key_entry, next_directory, with_keys
@@ -27,7 +28,7 @@ from agentworld_node.files import read_peers
 from agentworld_node.local import driver
 from agentworld_node.local.manifests import RefusedManifests
 from tests.unit.core.membership.worlds import signer
-from tests.unit.membership.parties import FOUR, Party, Shared, SharedChain, governance_of, key_of, party
+from tests.unit.membership.parties import FOUR, Party, Shared, SharedChain, SharedClient, governance_of, key_of, party
 from tests.unit.node.local.fakes import OneMachine, declared, resource
 from tests.unit.node.local.fakes import world as own_world
 
@@ -292,6 +293,31 @@ async def test_a_paused_home_signs_nothing(world: Shared) -> None:
 
 
 # What people decide
+
+
+async def test_each_document_that_waits_is_told_with_the_command_that_signs_it(world: Shared) -> None:
+    drafts = {"ada": world.removing("di"), "bo": world.removing("ada")}
+    for name, draft in drafts.items():
+        world[name].sign(draft)
+    await world.rounds(2)
+    told = world["cy"].condition("Progressing")[1].split("; ")
+    for draft, other in itertools.permutations(drafts.values()):
+        (says,) = [part for part in told if part.endswith(draft.file_name)]
+        assert (says.count("waits for signatures"), other.file_name in says) == (1, False)
+
+
+async def test_a_document_stays_to_be_signed_while_the_node_does_not_say_which_ones_wait(
+    world: Shared, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def silent(_self: SharedClient) -> None:
+        raise TimedOut("no answer")
+
+    world["ada"].sign(world.removing("di"))
+    await world.rounds(2)
+    (draft,) = world["bo"].waiting()
+    monkeypatch.setattr(SharedClient, "drafts", silent)
+    await world.rounds(2)
+    assert world["bo"].waiting() == [draft]
 
 
 async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step(world: Shared) -> None:

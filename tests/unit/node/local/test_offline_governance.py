@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import shutil
+import threading
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,10 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
+from agentworld_node.cli.signing import write_draft
 from agentworld_node.local.desired import DesiredState
 from agentworld_node.local.driver import WorldDriver
-from agentworld_node.local.home import WorldFolder
+from agentworld_node.local.home import WorldFolder, write_file
 from tests.effort import few_of
 from tests.unit.node.local.fakes import Chain, FakeFleet, FakePoller, OneMachine, declared, governance, world
 from tests.unit.node.local.test_driver import Killed, kill_at_write
@@ -121,6 +123,24 @@ async def test_a_signature_that_is_written_during_a_pass_stays_for_the_next(tmp_
     (tmp_path / "unsigned" / "b.cbor").write_bytes(b"signed")
     home.save_unsigned({"a.cbor": b"2"}, before=before)
     assert home.unsigned() == {"a.cbor": b"signed", "b.cbor": b"signed"}
+
+
+async def test_a_signature_that_comes_while_the_home_writes_the_same_file_stays(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home = begin(tmp_path).home
+    draft = Draft(document=home.genesis())
+    signing = threading.Thread(target=write_draft, args=(tmp_path / "unsigned" / draft.file_name, draft))
+
+    def slowly(*given: object, **more: object) -> None:
+        signing.start()
+        signing.join(0.5)
+        write_file(*given, **more)
+
+    monkeypatch.setattr("agentworld_node.local.home.write_file", slowly)
+    home.save_unsigned({draft.file_name: b"without that signature"}, before=home.unsigned())
+    signing.join()
+    assert home.unsigned() == {draft.file_name: draft.encode()}
 
 
 async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path) -> None:
