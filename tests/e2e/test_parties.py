@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -23,6 +24,9 @@ from tests.integration.blackbox.machines import run
 NAME = "uni"
 NODE_PORT = 30_041
 """Kubernetes gives ports this low to no Service that does not ask for them, while there are others."""
+AWAY_SECONDS = float(os.environ.get("E2E_AWAY_SECONDS", "60"))
+EARLIER = os.environ.get("E2E_EARLIER", "")
+"""The folder ``node`` of the version with which the machines begin; without one they start anew with the same."""
 
 
 class Host(parties.Host):
@@ -42,7 +46,8 @@ class Host(parties.Host):
         bridge = json.loads(subprocess.check_output(["ip", "-json", "route", "get", node_ip]))[0]["dev"]
         run("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", str(first.pid))
         stack.callback(run, "ip", "link", "delete", cable)
-        run("ip", "link", "set", cable, "master", bridge, "up")
+        # A bridge takes the lowest address of its ports for its own, and the cluster has learned the one that it has.
+        run("ip", "link", "set", cable, "address", f"fe:ff:ff:ff:ff:{number:02x}", "master", bridge, "up")
         steps = ["link set lo up", "link set eth0 up", f"addr add {ip}/24 dev eth0", f"route add default via {node_ip}"]
         run(*self._there, "ip", "-batch", "-", text="\n".join(steps) + "\n")
 
@@ -92,7 +97,7 @@ class Shared:
 
         async def register(host: Host, *where: str) -> None:
             self.agents.append(agent := f"agent-{len(self.agents)}")
-            await host.does("submit", *where, "--agent", agent, "agent.register", '{"position": [0, 0]}')
+            await host.registers(agent, *where)
 
         async def everywhere() -> None:
             await asyncio.gather(*map(register, hosts), register(hosts[0], "--gateway", self.own.gateway_url()))
@@ -106,7 +111,7 @@ class Shared:
         file = self.does(first, "governance", "prepare", *words)["file"]
         self.does(first, "governance", "sign", file)
         self.does(first, "governance", "submit", file)
-        pattern = re.compile(rf"\({reason}\) waits for signatures.* Next: kubectl (.*)")
+        pattern = re.compile(rf"\({reason}\) waits for signatures.*? Next: kubectl ([^;]*)")
         found = []
 
         def is_told() -> bool:
@@ -116,6 +121,16 @@ class Shared:
         self.own.wait(f"{reason} waits", is_told, pause=1)
         assert reason in self.namespace.cluster.kubectl(*found[-1][1].split(), given="")
         asyncio.run(second.signs(reason))
+
+    def await_roll(self) -> None:
+        """Waits until the validator of the World votes with the second image."""
+
+        def has_it() -> bool:
+            pod = self.namespace.get("pod", f"{NAME}-0")
+            return pod["spec"]["containers"][0]["image"].endswith(":second")
+
+        self.own.wait("its turn has come", has_it, seconds=4 * PATIENCE_SECONDS, pause=3)
+        self.all_vote(4)
 
     def verify(self, *hosts: Host) -> None:
         """Replays the world at each of these hosts and at the cluster; each has all that was acknowledged."""
@@ -200,14 +215,51 @@ def test_a_party_is_rolled_in_its_turn_and_drained_unless_the_quorum_needs_it(sh
         shared.own.wait(waits, lambda: waits in namespace.condition("aw", NAME, "Progressing")["message"])
         assert shared.own.pod_identities()[pod] == before
         shared.does(cy, "up", "--detach")
-
-        def is_rolled() -> bool:
-            return namespace.get("pod", pod)["spec"]["containers"][0]["image"].endswith(":second")
-
-        shared.own.wait("its turn has come", is_rolled, seconds=4 * PATIENCE_SECONDS, pause=3)
-        shared.all_vote(4)
+        shared.await_roll()
     assert (traffic.refused, bool(traffic.committed)) == ([], True)
     shared.own.wait("its machine may be drained again", may_be_drained)
     shared.act(ada, bo, cy)
     assert_each_once(shared.own.gateway_url(), traffic.committed)
     shared.verify(ada, bo, cy)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600 + AWAY_SECONDS)
+def test_the_world_outlasts_a_cheat_the_upgrades_of_all_and_a_long_absence(shared: Shared) -> None:
+    ada, bo, cy, di = shared.hosts
+    shared.namespace.cluster.tool("image", "--tag", "second", "--load", "node")
+    for host in shared.hosts:
+        host.code = EARLIER
+    shared.found()
+    shared.does(di, "join", shared.invitation["invitation"], "--as", di.name, "--address", di.address, "--detach")
+    shared.decide(["admit", di.folder / "di.card"], "admit di", ada, bo)
+    shared.all_vote(5)
+    shared.act(*shared.hosts)
+
+    shared.does(cy, "down")
+    asyncio.run(parties.vote_twice(cy, ada))
+    shared.decide(["remove", "cy"], "remove cy", bo, di)
+    shared.all_vote(4)
+
+    for host, other in ((ada, bo), (bo, di), (di, ada)):
+        shared.does(host, "down")
+        shared.act(other)
+        host.code = ""
+        shared.does(host, "up", "--detach")
+        asyncio.run(host.when(lambda state: state["voting"] == 4, "all vote"))
+        shared.act(host)
+    shared.namespace.patch("aw", NAME, {"image": {"tag": "second"}})
+    shared.await_roll()
+
+    shared.does(bo, "down")
+    back = time.monotonic() + AWAY_SECONDS
+    while time.monotonic() < back:
+        shared.act(ada, di)
+        time.sleep(20)
+    shared.does(bo, "up", "--detach")
+    shared.all_vote(4)
+    shared.does(ada, "down")  # so that the next block needs the vote of who is back
+    shared.act(bo)
+    shared.does(ada, "up", "--detach")
+    shared.verify(ada, bo, di)
+    print(f"{len(shared.agents)} actions were acknowledged")

@@ -23,6 +23,7 @@ from agentworld_core.consensus.height import draft_vote
 from agentworld_core.ids import topic
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_core.signing import sign
+from agentworld_node.cli.app import NO_ANSWER
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.network.port import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
@@ -40,6 +41,9 @@ def say(what: str) -> None:
 
 class Host:
     """A machine with one party; its gateway can be reached there alone."""
+
+    code: str = ""
+    """The folder ``node`` of another version, which is installed there in the place of this one."""
 
     def __init__(self, name: str, number: int, folder: Path):
         self.name, self.address, self.folder = name, f"198.18.0.{10 + number}:4001", folder / name
@@ -60,7 +64,7 @@ class Host:
             *CLI,
             *map(str, words),
             cwd=self.folder,
-            env=environment | {"XDG_DATA_HOME": str(self.folder)},
+            env=environment | {"XDG_DATA_HOME": str(self.folder)} | ({"PYTHONPATH": self.code} if self.code else {}),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -73,6 +77,18 @@ class Host:
 
     async def does(self, *words: object) -> Any:
         return json.loads((await self.ended(await self.start(*words, "-o", "json")))[0])
+
+    async def registers(self, agent: str, *where: str) -> None:
+        """Returns when an agent's first action is committed; asks again, as the command advises, while that is open."""
+        words = ("submit", *where, "--nonce", time.time_ns() // 1000, "--agent", agent, "agent.register")
+
+        async def is_committed() -> bool:
+            process = await self.start(*words, '{"position": [0, 0]}')
+            said = await process.communicate()
+            assert process.returncode in (0, NO_ANSWER), f"{self.name}: {said}"
+            return process.returncode == 0
+
+        await until(is_committed, f"{self.name} has committed the action of {agent}")
 
     async def when(self, check: Callable[[Any], Any], what: str) -> Any:
         """Returns what the check finds in the state of the world, as ``agentworld status`` has it."""
@@ -91,7 +107,7 @@ class Host:
 
     async def signs(self, reason: str) -> None:
         """Signs a document by the command that the status gives."""
-        pattern = re.compile(rf"\({reason}\) waits for signatures.* Next: agentworld (.*)")
+        pattern = re.compile(rf"\({reason}\) waits for signatures.*? Next: agentworld ([^;\n]*)")
         found = await self.when(lambda state: pattern.search("\n".join(state["notes"])), f"{reason} waits")
         await self.does(*found[1].split())
 
@@ -106,7 +122,7 @@ class World:
     async def act(self, *hosts: Host) -> None:
         for host in hosts:
             agent = f"agent-{len(self.agents)}"
-            await host.does("submit", "--agent", agent, "agent.register", '{"position": [0, 0]}')
+            await host.registers(agent)
             self.agents.append(agent)
 
     async def decide(self, words: list[object], reason: str, first: Host, *others: Host) -> None:

@@ -25,8 +25,12 @@ async def test_a_node_sees_who_can_vote_and_hears_what_others_are_offered(tmp_pa
         await sees("v1", "v2", "v3")
         async with world["v1"].client() as one, world["v0"].client() as other:
             draft = revocation("a" * 32)
-            await one.offer_draft(draft)
-            assert await until(other.drafts, "the draft arrives") == [draft]
+
+            async def arrived() -> list[object] | None:
+                await one.offer_draft(draft)  # again and again, as homes do
+                return await other.drafts() or None
+
+            assert await until(arrived, "the draft arrives") == [draft]
         await world.commit("v0", registrations(1)[1])
         world["v1"].signal(signal.SIGSTOP)
         try:
