@@ -61,6 +61,8 @@ def run(words: list[str]) -> Ended:
 
 def test_commands_and_routes_keep_flags_codes_and_fields(relic: Relic, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AGENTWORLD_GATEWAY", relic.gateway)
+    # Once an earlier test has used a bucket, a command ends its process at once: that would be this run, as a success.
+    monkeypatch.setattr("os._exit", sys.exit)
     before = {item["command"]: item for item in json.loads((RELEASE / "commands.json").read_text())}
     broken = []
     found = observe(run, keys=relic.folder, archive=RELEASE / "export.tar", stopped=relic.stopped)
