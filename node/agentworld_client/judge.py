@@ -611,4 +611,7 @@ def _on_its_way(pending: Directory) -> str:
 
 def _unsigned(now: Situation, drafts: Sequence[Draft]) -> str:
     """Returns which documents wait, who has to sign them, and by which command."""
-    return _joined(f"{one.title} waits for signatures: {one.missing()}. Next: {now.how_to_sign(one)}" for one in drafts)
+    says = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
+    if not drafts[0].is_shared:  # all are to be signed, and the command is too long to repeat
+        return f"{_joined(says)}. Next: {now.how_to_sign(drafts[0])}"
+    return _joined(f"{one}. Next: {now.how_to_sign(draft)}" for one, draft in zip(says, drafts, strict=True))

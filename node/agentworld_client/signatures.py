@@ -132,13 +132,13 @@ class PartyCollector(Collector):
         super().__init__(home, topology, cosigner.current, earlier)
         self._cosigner = cosigner
         self._nodes = nodes
-        self._earlier = [draft.document for draft in earlier if not isinstance(draft.document, Genesis)]
         self._passed: list[Directory | Revocation] = []
         self._others: list[Draft] = []
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
         """Returns what any party offers or a person has signed here, each signed if this home signs it by itself."""
-        heard = self._earlier  # unless a node says otherwise: a person may be about to sign one of them
+        # What lies here stays until a node says otherwise: a person may be about to sign it.
+        heard = [copy.document for copy in self._copies if not isinstance(copy.document, Genesis)]
         for name in self._nodes:
             try:
                 self._passed += [item for item in await self._home.client(name).drafts() if item not in self._passed]

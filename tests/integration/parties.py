@@ -84,7 +84,7 @@ class Host:
 
         async def is_committed() -> bool:
             process = await self.start(*words, '{"position": [0, 0]}')
-            said = await process.communicate()
+            said = await asyncio.wait_for(process.communicate(), SECONDS)
             assert process.returncode in (0, NO_ANSWER), f"{self.name}: {said}"
             return process.returncode == 0
 

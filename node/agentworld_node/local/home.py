@@ -237,9 +237,9 @@ class WorldFolder:
 
     def save_unsigned(self, files: Mapping[str, bytes], *, before: Mapping[str, bytes]) -> None:
         """Leaves these files alone there; one that is no longer as it was ``before`` stays for the next pass."""
-        if files == before:
-            return
         folder = self.folder / UNSIGNED
+        if files == before or (before and not folder.exists()):
+            return
         try:
             folder.mkdir(mode=0o700, exist_ok=True)
             with locked(folder):  # as `governance sign` does: it must not write between this look and what follows

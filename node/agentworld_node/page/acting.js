@@ -49,18 +49,19 @@ export class Myself extends Agent {
     return me;
   }
 
-  /** Finds who is in this world with a key that is kept: so one is oneself in a fork, too. */
+  /** Finds who is in this world with a key that is kept: so one is oneself in a fork. False when overtaken. */
   async find() {
     view.mayAct &&= (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May") !== "look";
     this.trims = ((await entryOf("rules"))?.value.number ?? 0) < MAIL_MAKES_ROOM;
     const mine = ++this.#asked;
     const kept = view.mayAct ? this.kept.toSorted((a, b) => b.used - a.used) : [];
     const found = await Promise.all(kept.map(({ id }) => entryOf(`agent/${id}`)));
-    if (mine < this.#answered) return; // it may not know of somebody who has joined since
+    if (mine < this.#answered) return false; // it may not know of somebody who has joined since
     this.#answered = mine;
     const here = kept.filter((one, at) => found[at]?.value.public_key === hex(one.publicKey));
     this.people = here.filter((one) => one === here.find(({ id }) => id === one.id));
     if (!this.person) this.be(this.people[0]);
+    return true;
   }
 
   get person() {

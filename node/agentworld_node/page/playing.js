@@ -46,7 +46,7 @@ async function leave() {
 async function findPeople() {
   const { me } = view;
   const [id, count] = [me.id, me.people?.length];
-  await me.find();
+  if (!(await me.find())) return;
   if (id && !me.people.some((one) => one.id === id)) notify(`${id} has left this world.`, "me");
   if (view.chosen.acting && !view.chosen.joining && count !== me.people.length) again();
   later();

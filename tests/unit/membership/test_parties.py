@@ -316,6 +316,7 @@ async def test_a_document_stays_to_be_signed_while_the_node_does_not_say_which_o
     await world.rounds(2)
     (draft,) = world["bo"].waiting()
     monkeypatch.setattr(SharedClient, "drafts", silent)
+    world["bo"].restart()
     await world.rounds(2)
     assert world["bo"].waiting() == [draft]
 
