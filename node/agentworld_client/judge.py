@@ -486,6 +486,8 @@ def _progressing(now: Situation) -> Iterator[Condition]:
     joining = [node.name for node in now.topology.members if now.directory and not now.is_member(node)]
     if now.directory and now.topology.party and now.topology.party not in parties(now.directory):
         says = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
+        if any(key_id in now.membership.history.owners for key_id in now.membership.active.values()):
+            says = "the others have removed this party, which only follows the world. To come back, send one its card"
         yield true(kind, reasons.NOT_ADMITTED, f"{says}, for `agentworld governance prepare admit`")
     elif joining:
         yield true(kind, reasons.JOINING, f"syncing before they vote: {listing(joining)}")
@@ -614,4 +616,8 @@ def _unsigned(now: Situation, drafts: Sequence[Draft]) -> str:
     says = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
     if not drafts[0].is_shared:  # all are to be signed, and the command is too long to repeat
         return f"{_joined(says)}. Next: {now.how_to_sign(drafts[0])}"
-    return _joined(f"{one}. Next: {now.how_to_sign(draft)}" for one, draft in zip(says, drafts, strict=True))
+    own = now.membership.active.values()
+    for at, draft in enumerate(drafts):
+        is_signed = any(item.key_id in own for item in draft.document.signatures)
+        says[at] += ". This party has signed it" if is_signed else f". Next: {now.how_to_sign(draft)}"
+    return _joined(says)

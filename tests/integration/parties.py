@@ -107,7 +107,7 @@ class Host:
 
     async def signs(self, reason: str) -> None:
         """Signs a document by the command that the status gives."""
-        pattern = re.compile(rf"\({reason}\) waits for signatures.*? Next: agentworld ([^;\n]*)")
+        pattern = re.compile(rf"\({reason}\) waits for signatures[^;]*? Next: agentworld ([^;\n]*)")
         found = await self.when(lambda state: pattern.search("\n".join(state["notes"])), f"{reason} waits")
         await self.does(*found[1].split())
 

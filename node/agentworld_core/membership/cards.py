@@ -120,7 +120,7 @@ def _text(prefix: str, value: Value) -> str:
 
 
 def _value(prefix: str, text: str) -> Any:
-    word = re.sub(r"""[\s>"'`]""", "", text).lower()
+    word = re.sub(r"""[\s>"'`\u00ab\u00bb\u2018-\u201f]""", "", text).lower().removeprefix("agentworldjoin")
     if not word.startswith(prefix):
         raise InvalidField(f"it does not begin with {prefix}")
     letters = word.removeprefix(prefix).upper()

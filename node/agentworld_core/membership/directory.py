@@ -193,9 +193,9 @@ def check_proposal(current: Directory, proposed: Directory) -> None:
     # TUF's check for a rollback attack: the version rises by exactly one.
     if proposed.epoch != current.epoch + 1:
         reason = OUTDATED if proposed.epoch <= current.epoch else EARLY
-        raise StateMismatch(
-            f"the next epoch is {current.epoch + 1}", field="epoch", value=proposed.epoch, reason=reason
-        )
+        remedy = "this change is in force, or another came first; then prepare it again" if reason == OUTDATED else None
+        says = f"the next epoch is {current.epoch + 1}"
+        raise StateMismatch(says, field="epoch", value=proposed.epoch, remedy=remedy, reason=reason)
     expected = directory_hash(current)
     if proposed.previous_hash != expected:
         says = f"must be {expected}"

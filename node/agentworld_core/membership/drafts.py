@@ -90,7 +90,7 @@ class Draft:
         """Returns who still has to sign, for people; empty when the document is complete."""
         groups = [
             f"{lack.count} more of {', '.join(self.name_of(key.key_id) for key in lack.keys) or 'no usable key'}"
-            for lack in self.lacks()
+            for lack in (_apart(self.lacks()) if self.is_shared else self.lacks())
         ]
         return " and ".join(dict.fromkeys(groups))
 
@@ -181,6 +181,18 @@ class Draft:
             if item.key_id in keys and verify_bytes(keys[item.key_id], item.signature, data)
         }
         return dataclasses.replace(document, signatures=tuple(good[key_id] for key_id in sorted(good)))
+
+
+def _apart(lacks: Sequence[Lack]) -> list[Lack]:
+    """Returns the same demand without what is said twice: one signature counts in each group that has its key."""
+    needed = [lack.keys[0] for lack in lacks if len(lack.keys) == 1]
+    found: list[Lack] = []
+    for lack in lacks:
+        rest = lack.keys if len(lack.keys) == 1 else tuple(key for key in lack.keys if key not in needed)
+        count = lack.count - len(lack.keys) + len(rest)
+        if count > 0 and not any(one.count >= count and all(key in rest for key in one.keys) for one in found):
+            found.append(Lack(count, rest))
+    return found
 
 
 def read_draft(data: bytes, *, file: str) -> Draft:

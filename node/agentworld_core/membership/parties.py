@@ -120,6 +120,9 @@ def risks(directory: Directory) -> Iterator[str]:
         if len(found) < ENOUGH_PARTIES:
             remedy = f"take in {'a fourth party' if len(found) == 3 else 'two more parties'}, if only as witness"
         yield f"the world stops while {' or '.join(needed)} is away, or wants it to: {remedy}"
+    addresses = [address for member in directory.members if (address := address_of(member))]
+    if twice := next((address for address in addresses if addresses.count(address) > 1), None):
+        yield f"several validators have the address {twice}, where one at most is reached: give each its own"
     if found and directory.fault_model == CRASH:
         yield f"with the fault model {CRASH} one party that lies can have two blocks decided at one height"
     if found and directory.governance_threshold >= len(directory.governance):

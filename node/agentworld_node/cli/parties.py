@@ -175,7 +175,8 @@ def join(
     invitation: Annotated[list[str], typer.Argument(help="The word that begins with aw1.")],
     *,
     name: Annotated[
-        str | None, typer.Option("--as", metavar="NAME", help="The name of your party; default: that of your card.")
+        str | None,
+        typer.Option("--as", metavar="NAME", help="The name of your party; default: of your card, or of this machine."),
     ] = None,
     address: Addresses = None,
     data: Data = None,
@@ -189,6 +190,8 @@ def join(
     validator votes once the others have admitted that.
     """
     invited = read_invitation("".join(invitation), field="INVITATION")
+    if not (name or data):
+        data = _only_party(new=True, invited_to=invited.genesis_hash)
     with _party(name, data, address or [], new=True) as party:
 
         async def agree() -> tuple[Genesis, bool]:
@@ -247,12 +250,15 @@ def _party(name: str | None, data: Path | None, addresses: list[str], *, new: bo
         lock.release()
 
 
-def _only_party(*, new: bool) -> Path:
-    """Returns the folder of the one party that is here, else that of one which is named after this machine."""
+def _only_party(*, new: bool, invited_to: str = "") -> Path:
+    """Returns the folder of the one party that is here, else that of one which is named after this machine.
+
+    With ``new`` those count that have no world yet; where there is none, that which has followed the same invitation.
+    """
     homes = [WorldFolder(world.folder) for world in local_worlds()]
-    found = [
-        home for home in homes if not (new and home.genesis()) and any("join" in _spec(m) for m in home.manifests())
-    ]
+    worlds = [(home, home.genesis()) for home in homes if any("join" in _spec(item) for item in home.manifests())]
+    found = [home for home, genesis in worlds if not (new and genesis)]
+    found = found or [home for home, one in worlds if one and invited_to in map(genesis_hash, (one, bare(one)))][:1]
     if len(found) > 1:
         names = ", ".join(home.folder.name for home in found)
         raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"name one of {names}")

@@ -238,17 +238,19 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             else:
                 await client.publish_revocation(draft.document)
         return _answer(draft, file[0], "submitted")
+    folder = folder_behind(gateway)
+    place = file[0] if folder is None else _unsigned(folder) / draft.file_name
+    if place.exists() and place not in file:
+        draft = _read([*file, place])
     if draft.is_shared and not isinstance(draft.document, Genesis):
         if not draft.document.signatures:
             remedy = f"agentworld governance sign {shlex.quote(str(file[0]))}"
             raise InvalidField("nobody has signed it yet", field=str(file[0]), remedy=remedy)
         async with GatewayClient(gateway) as client:
             await client.offer_draft(draft.document)
+        if folder is not None:
+            write_draft(place, draft)  # nodes forget it in a minute, and without a quorum no home takes it from them
         return _answer(draft, file[0], "offered")
-    folder = folder_behind(gateway)
-    place = file[0] if folder is None else _unsigned(folder) / draft.file_name
-    if place.exists() and place not in file:
-        draft = _read([*file, place])
     write_draft(place, draft)
     return _answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
 
@@ -313,7 +315,7 @@ def _next(draft: Draft, path: Path, state: str) -> str:
     is_at_home = path.absolute().parent in [_unsigned(world.folder) for world in local_worlds()]
     if missing and draft.is_shared and not isinstance(draft.document, Genesis):
         then = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
-        carried = "the nodes carry it to all parties, whose status says how to sign it"
+        carried = "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
         return f"signatures that are missing: {missing}\n{carried if state == 'offered' or is_at_home else then}"
     if missing:
         return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"

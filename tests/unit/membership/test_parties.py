@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import dataclasses
 import functools
 import itertools
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import CliRunner
 
 from agentworld_client.home import Signed
 from agentworld_client.party import invitation_to
@@ -24,6 +27,8 @@ from agentworld_core.messages import Member, Revocation
 from agentworld_core.planning.genesis import check_shared, shared_genesis
 from agentworld_core.planning.roll import PARTY_TURN_MS, wait_for_others
 from agentworld_core.signing import add_signature
+from agentworld_node.cli import signing
+from agentworld_node.cli.app import app
 from agentworld_node.files import read_peers
 from agentworld_node.local import driver
 from agentworld_node.local.manifests import RefusedManifests
@@ -319,6 +324,39 @@ async def test_a_document_stays_to_be_signed_while_the_node_does_not_say_which_o
     world["bo"].restart()
     await world.rounds(2)
     assert world["bo"].waiting() == [draft]
+
+
+async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_others_afterwards(
+    world: Shared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    draft, file = world.removing("di").signed(world["ada"].signer), tmp_path / "remove.cbor"
+    file.write_bytes(draft.encode())
+    monkeypatch.setattr(signing, "folder_behind", lambda _gateway: world["ada"].home.folder)
+    monkeypatch.setattr(signing, "GatewayClient", lambda _at: nullcontext(SharedClient("ada-0", world.chain)))
+    world.chain.behind.update(AT_FIRST)
+    done = await asyncio.to_thread(CliRunner().invoke, app, ["governance", "submit", str(file)])
+    assert done.exit_code == 0, done.output
+    await world.rounds(6)
+    world.chain.behind.clear()
+    await world.rounds(2)
+    assert [one.document for one in world["bo"].waiting()] == [draft.document]
+
+
+async def test_people_are_told_once_who_has_to_sign_and_not_to_sign_again(world: Shared) -> None:
+    draft = world.admitting(world.join("eve").card())
+    assert [part[:6] for part in draft.missing().split(" and ")] == ["3 more", "1 more"]
+    assert draft.missing().count(world["eve"].signer.key_id) == 1
+    world["ada"].sign(draft)
+    await world.rounds(2)
+    assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
+
+
+async def test_a_party_that_was_removed_is_told_so(world: Shared) -> None:
+    draft = world.removing("di")
+    for name in ("ada", "bo", "cy"):
+        world[name].sign(draft)
+    await world.rounds()
+    assert "the others have removed this party" in world["di"].condition("Progressing")[1]
 
 
 async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step(world: Shared) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import shutil
 import textwrap
 from pathlib import Path
 from typing import Any
@@ -15,13 +16,15 @@ from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership import cards
 from agentworld_core.membership.cards import Invitation, read_card, read_invitation
-from agentworld_core.membership.drafts import read_draft
+from agentworld_core.membership.drafts import bare, read_draft
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.signing import given_card
 from agentworld_node.local import founding
 from agentworld_node.local.processes import free_port
+from tests.unit.membership.parties import Shared, party
 
 
 @pytest.fixture(autouse=True)
@@ -123,3 +126,22 @@ def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.Monk
     assert "is no invitation" in refused("join", nowhere[:-3])
     card("bo")
     assert "name one of ada, bo" in refused("join", nowhere)
+
+
+def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
+    shared = Shared(tmp_path / "home" / "agentworld", ("ada", "bo"))
+    shutil.rmtree(shared["bo"].home.folder)
+    shared["ada"].home.save_manifests([party("ada")])
+    for pinned in (shared.pinned, genesis_hash(bare(shared.genesis))):
+        again = Invitation(world_id="aurora", genesis_hash=pinned, peers=[f"127.0.0.1:{free_port()}"]).text()
+        assert "agentworld up ada" in refused("join", f"\u201cagentworld join {again}\u201d")
+    assert [folder.name for folder in (tmp_path / "home" / "agentworld").glob("[!.]*")] == ["ada"]
+
+
+def test_founders_with_one_address_are_warned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    texts = [card(name, "--address", "127.0.0.1:4001")["card"] for name in ("ada", "bo")]
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
+    assert "several validators have the address 127.0.0.1:4001" in run("found", "shared", *texts).output
