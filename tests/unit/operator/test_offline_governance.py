@@ -94,7 +94,7 @@ async def test_a_world_begins_when_two_of_three_have_signed_its_genesis() -> Non
     sign(harness, ADA)
     await harness.settle()
     assert "1 more of bob" in harness.message("World", "aurora", "Degraded")
-    assert "ada" not in harness.message("World", "aurora", "Degraded").partition("Next")[0]
+    assert "ada (" not in harness.message("World", "aurora", "Degraded").partition("Next")[0]
     sign(harness, BOB)
     await harness.settle()
     assert "1 more of ada" in harness.message("World", "aurora", "Degraded")

@@ -17,7 +17,7 @@ class Receiver:
         self.requests: list[tuple[str, dict[str, str], bytes]] = []
         self.answer: dict[str, Any] = {}
         self.refused: tuple[str, ...] = ()
-        """Codes of alerts that it answers with 400."""
+        """How the codes of alerts begin that it answers with 400."""
         self.repeats = False
         """Answers with what it was asked, as the errors of some frameworks do."""
         self.url = ""
@@ -29,7 +29,7 @@ class Receiver:
     async def handle(self, request: web.Request) -> web.Response:
         body = await request.read()
         self.requests.append((request.path, dict(request.headers), body))
-        if any(code in body.decode() for code in self.refused):
+        if self.refused and json.loads(body)["code"].startswith(self.refused):
             return web.Response(status=400)
         if self.repeats:
             return web.json_response({"error": "Not Found", "path": request.path_qs, **request.headers}, status=404)

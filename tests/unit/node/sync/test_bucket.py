@@ -193,7 +193,7 @@ async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     another = dataclasses.replace(SPEC, prefix="another")
     use(again, tmp_path, another, sealed=SealedKeys(name="1-ab", data="YWJj"))
     for item in obstore.list(store).collect():
-        await store.delete_async(item["path"])
+        store.delete(item["path"])  # with no turn for the node, which would take what is left for the other bucket
     says = "no block is in the bucket yet: nodes have to fetch the older ones first"
     await eventually(lambda: copy.late == says, what="what is missing is said")
     assert not copy.is_complete
