@@ -22,12 +22,12 @@ from agentworld_core.signing import Ed25519Signer, sign
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, Node, command, command_group
 from agentworld_node.cli.local import local_worlds, node_url, world_behind
 from agentworld_node.cli.output import console, errors, moment, print_pairs, print_rows
+from agentworld_node.local.state import ANSWERING
 from agentworld_node.signer import KeyFolder
 
 PAGE = 256
 MOST_LETTERS = 1024
 """So many letters one order can name."""
-ANSWERING = ("Voting", "Lagging", "Syncing", "Draining")
 POD_KEYS = Path("/etc/agentworld/keys")
 """Where the pod of a validator has its keys."""
 

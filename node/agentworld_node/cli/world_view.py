@@ -17,7 +17,7 @@ from rich.text import Text
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.output import console, print_json, print_pairs, rows_text
 from agentworld_node.files import read_peers
-from agentworld_node.local.state import WorldState, differences
+from agentworld_node.local.state import ANSWERING, WorldState, differences
 from agentworld_node.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
@@ -191,8 +191,10 @@ def watching(state: WorldState) -> str:
     """Returns the command that watches a world by the address of one of its nodes; empty while it has none."""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()
+    answering = [node.node_id for node in state.nodes if node.phase in ANSWERING]
+    peer = min(peers, key=lambda peer: peer.node_id not in answering, default=None)
     about = ("--world", state.world_id, "--genesis-hash", state.genesis_hash)
-    return shlex.join(["agentworld", "observe", *about, "--peer", peers[0].addresses[0]]) if peers else ""
+    return shlex.join(["agentworld", "observe", *about, "--peer", peer.addresses[0]]) if peer else ""
 
 
 def key_rows(state: WorldState) -> list[tuple[object, ...]]:

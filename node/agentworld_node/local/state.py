@@ -12,6 +12,8 @@ from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
 """Phase of a world whose genesis waits for signatures."""
+ANSWERING = ("Voting", "Serving", "Lagging", "Syncing", "Draining")
+"""Phases of a node that runs and answers."""
 
 
 @dataclass(frozen=True, kw_only=True)

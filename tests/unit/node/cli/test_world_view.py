@@ -1,0 +1,28 @@
+"""What people are shown of a world on this machine."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from agentworld_core.hashing import content_id
+from agentworld_core.ids import peer_id_of
+from agentworld_node.cli.world_view import watching
+from agentworld_node.local.state import NodeState, WorldState
+
+NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
+
+
+@pytest.mark.parametrize("runs", NAMES[:3])
+def test_an_observer_is_sent_to_a_node_that_answers_here(tmp_path, runs):
+    ids = [peer_id_of(bytes.fromhex(content_id(name.encode()))) for name in NAMES]
+    rows = [{"node_id": name, "peer_id": id_, "addresses": [f"{name}:1"]} for name, id_ in zip(NAMES, ids, strict=True)]
+    (tmp_path / "peers.json").write_text(json.dumps(rows))
+    down = iter(("Suspended", "Failed"))
+    nodes = [
+        NodeState(name=name, node_id=name, kind="validator", phase="Lagging" if name == runs else next(down))
+        for name in NAMES[:3]
+    ]
+    state = WorldState(world="ada", world_id="w", genesis_hash="ab", gateway="", data=str(tmp_path), nodes=tuple(nodes))
+    assert watching(state).endswith(f"--peer {runs}:1")
