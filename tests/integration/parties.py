@@ -167,6 +167,24 @@ async def vote_twice(cheat: Host, witness: Host) -> None:
         await network.stop()
 
 
+async def name_an_administrator(ada: Host, *others: Host) -> None:
+    """A party grants nothing until enough of the others have approved that it may."""
+    key = next(ada.home.folder.glob("keys/*governance*/g1.pem"))
+    grant = ("resource.grant", '{"agent_id": "agent-0", "kind": "gold", "amount": 5}')
+    changes = {"patch": [{"set": {"path": ["administrators"], "value": [ada.name]}}]}
+    (ada.folder / "changes.json").write_text(json.dumps(changes))
+    number = (await ada.does("proposal", "create", "changes.json"))["proposal"]
+    said, _ = await ada.ended(await ada.start("proposal", "shadow", number))
+    assert "2 of bo, cy, di must approve it" in said, said
+    author = (await ada.does("proposal", "show", number))["author"]
+    for host in others:
+        refusal = await (await ada.start("submit", "--key", key, "--agent", author, *grant)).communicate()
+        assert b"for administrators" in b"".join(refusal), refusal
+        await host.does("proposal", "approve", number)
+    await others[-1].does("proposal", "apply", number)
+    await ada.does("submit", "--key", key, "--agent", author, *grant)
+
+
 async def live(world: World, away_seconds: float) -> None:
     ada, bo, cy, di, eve = world.hosts
     await world.found(ada, bo, cy, di)
@@ -178,6 +196,7 @@ async def live(world: World, away_seconds: float) -> None:
     for words in (("time", "--speed", "10"), ("reset", "--yes")):
         refusal = await (await ada.start(*words)).communicate()
         assert b"shared world" in refusal[1], refusal
+    await name_an_administrator(ada, bo, cy)
 
     await di.does("down")
     left = time.monotonic()
@@ -223,7 +242,8 @@ async def live(world: World, away_seconds: float) -> None:
         await host.when(lambda state, height=height: all(n["height"] >= height for n in state["nodes"]), "all is there")
         await host.does("verify", "--replay", "--genesis-hash", pinned)
         events, _ = await host.ended(await host.start("events", "agent.registered", "-o", "json"))
-        assert [json.loads(line)["agent_id"] for line in events.splitlines()] == world.agents
+        agents = [json.loads(line)["agent_id"] for line in events.splitlines()]
+        assert [agent for agent in agents if not agent.startswith("governance-")] == world.agents
     say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
 
 

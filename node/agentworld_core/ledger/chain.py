@@ -13,6 +13,7 @@ from agentworld_core.errors import HashMismatch, InvalidField, NewerFormat, NotF
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.errors import DirectoryPending
 from agentworld_core.membership.directory import check_next_directory, directory_hash, is_expired, usable_governance
+from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import (
     Directory,
     DirectoryChange,
@@ -140,7 +141,7 @@ def without_state(links: ChainLinks) -> ChainState:
 def governance_of(directory: Directory) -> Governance:
     """Returns the keys and the threshold that change modules and rules while a directory is in force."""
     keys = tuple([key.key_id for key in usable_governance(directory)])
-    return Governance(keys, directory.governance_threshold)
+    return Governance(keys, directory.governance_threshold, key_names(directory))
 
 
 _Chain = TypeVar("_Chain", bound=ChainLinks)

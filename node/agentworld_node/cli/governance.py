@@ -22,6 +22,8 @@ from agentworld_client.governor import (
 )
 from agentworld_client.proposed import changes_for_clients
 from agentworld_core.errors import NotFound, Unauthorized
+from agentworld_core.membership.parties import key_names
+from agentworld_core.messages import Directory
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
 from agentworld_core.world.modules.records import APPROVED, SHADOWED, ProposalRecord
@@ -181,12 +183,13 @@ async def shadow(
         record = await governor.proposal(number)
     async with GatewayClient(gateway) as client:
         for_clients = await changes_for_clients(client, changes)
+        directory = await client.directory()
     found = {"proposal": number, **report, "warnings": warnings, "for_clients": for_clients}
 
     def for_people() -> None:
         _print_report(found)
         _print_for_clients(for_clients)
-        _print_next(number, record, key, gateway)
+        _print_next(number, record, directory, key=key, gateway=gateway)
 
     return Answer(found, for_people, exit_code=0 if found["status"] == "ok" else FAILED)
 
@@ -202,6 +205,8 @@ async def approve(
         except ActionNotTaken as error:
             if error.code == Unauthorized.code:
                 error.remedy = "approve it as another agent: --agent second, or any other new name"
+                if key_names(await _directory(gateway)):
+                    error.remedy = "each party counts once: ask another one to approve it"
             raise
         return await _state(governor, number, key, gateway)
 
@@ -291,6 +296,11 @@ async def _governor(
         yield Governor(connected.client, connected.agent)
 
 
+async def _directory(gateway: str) -> Directory:
+    async with GatewayClient(gateway) as client:
+        return await client.directory()
+
+
 def _counted(record: ProposalRecord) -> list[object]:
     """Returns the ids of the keys that have signed for a proposal."""
     return [record.key_id, *(approval["key_id"] for approval in record.approvals)]
@@ -307,17 +317,23 @@ def _proposed(found: dict[str, Any], key: Path | None, gateway: str) -> Answer:
 
 async def _state(governor: Governor, number: int, key: Path | None, gateway: str) -> Answer:
     record = await governor.proposal(number)
+    directory = await _directory(gateway)
 
     def for_people() -> None:
         console.print(f"proposal {number} is {record.state}")
-        _print_next(number, record, key, gateway)
+        _print_next(number, record, directory, key=key, gateway=gateway)
 
     return Answer({"proposal": number, "state": record.state}, for_people)
 
 
-def _print_next(number: int, record: ProposalRecord, key: Path | None, gateway: str) -> None:
+def _print_next(number: int, record: ProposalRecord, directory: Directory, *, key: Path | None, gateway: str) -> None:
     """Prints the step that brings a proposal into force from where it is."""
-    if record.state == SHADOWED and record.approvals:
+    if record.state == SHADOWED and (parties := key_names(directory)):
+        others = [party for key_id, party in parties.items() if key_id not in _counted(record)]
+        lacking = max(1, directory.governance_threshold - (len(parties) - len(others)))
+        says = f"{lacking} of {', '.join(others)} must approve it: ask them to run"
+        console.print(f"{says} `agentworld proposal show {number}`, then `agentworld proposal approve {number}`")
+    elif record.state == SHADOWED and record.approvals:
         console.print("more governance keys must approve it, each as an agent of its own")
     elif record.state == SHADOWED:
         other = "second" if record.author != "second" else "third"

@@ -5,11 +5,15 @@ bring the receipt of an effect, which is signed by itself. A proposal goes from
 ``proposed`` over ``shadowed`` and ``approved`` to ``applied``, or to ``rejected`` from any of these. Who approves is
 not the author; together their keys must reach the governance threshold, as under a directory, each counted once. Rules
 of modules do not apply to these actions: otherwise a bad rule could never be taken out of force.
+
+Grants, policies and receipts need no proposal. In a shared world one party would so decide for all: there they are for
+the *administrators*, the parties that the world's manifest names.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import field
 from functools import partial
 from typing import Any
 
@@ -30,7 +34,7 @@ from agentworld_core.world.modules.apply import (
     remove_artifact,
     take,
 )
-from agentworld_core.world.modules.changes import FAILED, ChangeSet, Shadow, Withdrawal, parse_changes
+from agentworld_core.world.modules.changes import FAILED, ChangeSet, Shadow, Withdrawal, administrators, parse_changes
 from agentworld_core.world.modules.documents import (
     check_size,
     take_choice,
@@ -65,7 +69,7 @@ from agentworld_core.world.modules.records import (
     receipt_id,
 )
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
-from agentworld_core.world.state import AgentRecord, StateDraft
+from agentworld_core.world.state import ADMINISTRATORS, AgentRecord, StateDraft
 from agentworld_core.world.tree import Tree
 
 # The actions by which governance puts code, rules and resources into a world, and the shape of their payloads.
@@ -176,6 +180,7 @@ OPTIONAL_FIELDS = {CAPABILITY_GRANT: frozenset({"signers"})}
 """The fields of a payload that may be left out."""
 
 MAX_OPEN_PROPOSALS = 32
+_WITHOUT_PROPOSAL = (CAPABILITY_GRANT, CAPABILITY_REVOKE, POLICY_SET, RESOURCE_GRANT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +189,7 @@ class Governance:
 
     key_ids: tuple[str, ...] = ()
     threshold: int = 1
+    parties: Mapping[str, str] = field(default_factory=dict)  #: whose each key is, in a shared world
 
 
 NO_GOVERNANCE = Governance()
@@ -198,13 +204,29 @@ class GovernanceContext:
     tick: int
     sandbox: Sandbox | None
 
+    @property
+    def parties(self) -> Mapping[str, str]:
+        """The party of each key; nothing in a world of one home, and by rules that do not know of parties."""
+        return self.governance.parties if self.draft.rules >= ADMINISTRATORS else {}
+
+    def administers(self, key_id: str) -> bool:
+        """True for a key that grants, sets policies and signs any receipt, all by itself."""
+        if key_id not in self.governance.key_ids:
+            return False
+        manifest = self.draft.record(ManifestRecord) or ManifestRecord()
+        return not self.parties or self.parties.get(key_id, "") in administrators(manifest.content)
+
 
 def govern(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
     """Returns the events of a governance action; raises ActionRefused, SandboxMissing for code to check."""
+    kind, key_id = action.action_kind, key_id_of(action.public_key)
     # Any agent may bring the receipt of an effect: what counts is who signed it.
-    if action.action_kind != EFFECT_SETTLE and key_id_of(action.public_key) not in context.governance.key_ids:
-        raise ActionRefused("unauthorized", f"no governance key signs {action.action_kind}")
-    return _HANDLERS[action.action_kind](context, action, payload)
+    if kind != EFFECT_SETTLE and key_id not in context.governance.key_ids:
+        raise ActionRefused("unauthorized", f"no governance key signs {kind}")
+    if kind in _WITHOUT_PROPOSAL and not context.administers(key_id):
+        says = f"{kind} is for administrators in a shared world, and this party is none"
+        raise ActionRefused("unauthorized", f"{says}: a proposal names them under administrators in the manifest")
+    return _HANDLERS[kind](context, action, payload)
 
 
 def _create(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
@@ -229,7 +251,10 @@ def _shadow(context: GovernanceContext, _action: ActionEnvelope, payload: Payloa
     changes = _changes(context, number)
     if context.sandbox is None and (changes.register or changes.upgrade):
         raise SandboxMissing("a proposal brings code that this node cannot check", field="proposal", value=number)
-    report = Shadow(draft=context.draft, changes=changes, sandbox=context.sandbox, tick=context.tick).report()
+    parties = sorted(context.parties.values())
+    report = Shadow(
+        draft=context.draft, changes=changes, sandbox=context.sandbox, tick=context.tick, parties=parties
+    ).report()
     event: tuple[str, Payload] = (events.PROPOSAL_SHADOWED, {"proposal": number, "report": report})
     if report["status"] == FAILED:
         raise ActionRefused("shadow_failed", _first_error(report), instead=[event])
@@ -389,7 +414,7 @@ def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload
         if getattr(receipt, name) != getattr(effect, name):
             raise ActionRefused("hash_mismatch", f"receipt.{name}: is not that of effect {number}")
     grant = context.draft.record(CapabilityRecord, effect.cap_ref)
-    if key_id not in context.governance.key_ids and (grant is None or key_id not in grant.signers):
+    if not context.administers(key_id) and (grant is None or key_id not in grant.signers):
         raise ActionRefused("unauthorized", f"receipt.public_key: {effect.cap_ref} does not name {key_id}")
     settled: Payload = {
         "intent": number,

@@ -49,15 +49,15 @@ def courier(within: int) -> Any:
     return run
 
 
-def a_world(*, within: int = 0, signers: tuple[str, ...] = ("worker",)) -> GovernedWorld:
+def a_world(*, within: int = 0, signers: tuple[str, ...] = ("worker",), rules: int = 0) -> GovernedWorld:
     """A world whose courier waits for the receipt of its first letter."""
-    world = GovernedWorld()
+    world = GovernedWorld(rules=rules)
     world.enter("ada", "eve", "worker")
-    rules = [{"effect": "mail.*", "module": "courier", "decision": "allow", "reason": "letters"}]
+    policy = [{"effect": "mail.*", "module": "courier", "decision": "allow", "reason": "letters"}]
     keys = [signer(name).key_id for name in signers]
     grant = {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0, "signers": keys}
     assert world.do(AUTHOR, "capability.grant", grant).ok
-    assert world.do(AUTHOR, "policy.set", {"rules": rules}).ok
+    assert world.do(AUTHOR, "policy.set", {"rules": policy}).ok
     world.install("courier", courier(within), kind="reducer", subscriptions=HANDED_BACK, required_caps=["post"])
     queued = payload_of(world.move("ada"), "effect.queued")
     assert (queued["intent"], queued["params"]) == (1, PARAMS)
