@@ -66,7 +66,8 @@ async def settle(
             "--key",
             "-k",
             metavar="FILE",
-            help=f"The key file that signs: of the capability's signers, or of governance. {NOT_NEEDED}",
+            help="The key file that signs: of the capability's signers, or of governance, which in a shared world is"
+            f" that of an administrator. {NOT_NEEDED}",
         ),
     ] = None,
     agent: AgentOption = None,

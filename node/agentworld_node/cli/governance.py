@@ -22,6 +22,7 @@ from agentworld_client.governor import (
 )
 from agentworld_client.proposed import changes_for_clients
 from agentworld_core.errors import NotFound, Unauthorized
+from agentworld_core.membership.directory import usable_governance
 from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
@@ -205,8 +206,8 @@ async def approve(
         except ActionNotTaken as error:
             if error.code == Unauthorized.code:
                 error.remedy = "approve it as another agent: --agent second, or any other new name"
-                if key_names(await _directory(gateway)):
-                    error.remedy = "each party counts once: ask another one to approve it"
+                if (await _directory(gateway)).governance_threshold > 1:
+                    error.remedy = "each key counts once: another one must approve it, as an agent of its own"
             raise
         return await _state(governor, number, key, gateway)
 
@@ -329,8 +330,9 @@ async def _state(governor: Governor, number: int, key: Path | None, gateway: str
 def _print_next(number: int, record: ProposalRecord, directory: Directory, *, key: Path | None, gateway: str) -> None:
     """Prints the step that brings a proposal into force from where it is."""
     if record.state == SHADOWED and (parties := key_names(directory)):
-        others = [party for key_id, party in parties.items() if key_id not in _counted(record)]
-        lacking = max(1, directory.governance_threshold - (len(parties) - len(others)))
+        keys = [key.key_id for key in usable_governance(directory)]
+        others = [party for key_id, party in parties.items() if key_id in keys and key_id not in _counted(record)]
+        lacking = max(1, directory.governance_threshold - (len(keys) - len(others)))
         says = f"{lacking} of {', '.join(others)} must approve it: ask them to run"
         console.print(f"{says} `agentworld proposal show {number}`, then `agentworld proposal approve {number}`")
     elif record.state == SHADOWED and record.approvals:

@@ -13,7 +13,7 @@ the *administrators*, the parties that the world's manifest names.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
 from typing import Any
 
@@ -69,8 +69,8 @@ from agentworld_core.world.modules.records import (
     receipt_id,
 )
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
-from agentworld_core.world.state import ADMINISTRATORS, AgentRecord, StateDraft
-from agentworld_core.world.tree import Tree
+from agentworld_core.world.state import ADMINISTRATORS, APPROVALS_COUNT, AgentRecord, StateDraft
+from agentworld_core.world.tree import MAX_VALUE_BYTES, Tree
 
 # The actions by which governance puts code, rules and resources into a world, and the shape of their payloads.
 
@@ -224,8 +224,9 @@ def govern(context: GovernanceContext, action: ActionEnvelope, payload: Payload)
     if kind != EFFECT_SETTLE and key_id not in context.governance.key_ids:
         raise ActionRefused("unauthorized", f"no governance key signs {kind}")
     if kind in _WITHOUT_PROPOSAL and not context.administers(key_id):
-        says = f"{kind} is for administrators in a shared world, and this party is none"
-        raise ActionRefused("unauthorized", f"{says}: a proposal names them under administrators in the manifest")
+        raise ActionRefused(
+            "unauthorized", f"{kind} is for administrators in a shared world, and no proposal has made this party one"
+        )
     return _HANDLERS[kind](context, action, payload)
 
 
@@ -255,6 +256,7 @@ def _shadow(context: GovernanceContext, _action: ActionEnvelope, payload: Payloa
     report = Shadow(
         draft=context.draft, changes=changes, sandbox=context.sandbox, tick=context.tick, parties=parties
     ).report()
+    _check_room(replace(record, report=report))
     event: tuple[str, Payload] = (events.PROPOSAL_SHADOWED, {"proposal": number, "report": report})
     if report["status"] == FAILED:
         raise ActionRefused("shadow_failed", _first_error(report), instead=[event])
@@ -267,8 +269,11 @@ def _approve(context: GovernanceContext, action: ActionEnvelope, payload: Payloa
     if action.actor_id in _people(record):
         raise ActionRefused("unauthorized", f"{action.actor_id} is the author of this proposal, or has approved it")
     settled = _reached(context, [*_keys(record), key_id])
-    approval: Payload = {"proposal": number, "approver": action.actor_id, "key_id": key_id, "settled": settled}
-    return [(events.PROPOSAL_APPROVED, approval)]
+    if key_id in _keys(record) and not settled and context.draft.rules >= APPROVALS_COUNT:
+        raise ActionRefused("unauthorized", "this key counts for the proposal already")
+    approval: Payload = {"approver": action.actor_id, "key_id": key_id}
+    _check_room(replace(record, approvals=[*record.approvals, approval]))
+    return [(events.PROPOSAL_APPROVED, {"proposal": number, **approval, "settled": settled})]
 
 
 def _apply(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> Produced:
@@ -315,7 +320,8 @@ def _rolled_back(context: GovernanceContext, item: Withdrawal) -> Payload:
 
 
 def _reject(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
-    number, _ = _proposal(context, payload, OPEN_STATES)
+    number, record = _proposal(context, payload, OPEN_STATES)
+    _check_room(replace(record, reason=take(payload, "reason", str)))
     rejection: Payload = {"proposal": number, "by": action.actor_id, "reason": payload["reason"]}
     return [(events.PROPOSAL_REJECTED, rejection)]
 
@@ -356,6 +362,12 @@ def _proposal(context: GovernanceContext, payload: Payload, states: Sequence[str
     if record.state not in states:
         raise ActionRefused("invalid_state", f"proposal {number} is {record.state}, not {' or '.join(states)}")
     return number, record
+
+
+def _check_room(record: ProposalRecord) -> None:
+    """Raises ActionRefused for a proposal that the state cannot hold: with it no block could be made."""
+    if len(record.encode()) > MAX_VALUE_BYTES:
+        raise ActionRefused("too_large", f"the proposal would have more than {MAX_VALUE_BYTES} bytes")
 
 
 def _changes(context: GovernanceContext, number: int) -> ChangeSet:
@@ -415,6 +427,8 @@ def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload
             raise ActionRefused("hash_mismatch", f"receipt.{name}: is not that of effect {number}")
     grant = context.draft.record(CapabilityRecord, effect.cap_ref)
     if not context.administers(key_id) and (grant is None or key_id not in grant.signers):
+        if context.parties:
+            raise ActionRefused("unauthorized", f"receipt.public_key: no administrator or signer of {effect.cap_ref}")
         raise ActionRefused("unauthorized", f"receipt.public_key: {effect.cap_ref} does not name {key_id}")
     settled: Payload = {
         "intent": number,

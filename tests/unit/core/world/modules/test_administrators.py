@@ -6,10 +6,17 @@ import dataclasses
 
 import pytest
 
+from agentworld_core.ledger.chain import governance_of
+from agentworld_core.ledger.first_state import state_of
+from agentworld_core.ledger.genesis import inherited_state
+from agentworld_core.ledger.solo import solo_genesis
+from agentworld_core.membership.parties import labelled
+from agentworld_core.messages import Genesis
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import governance
-from agentworld_core.world.modules.records import read_manifest
-from agentworld_core.world.state import RULES
+from agentworld_core.world.modules.records import ManifestRecord, read_manifest
+from agentworld_core.world.state import RULES, StateDraft
+from tests.unit.core.ledger.test_first_state import PARAMETERS, another, do
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, a_receipt
 from tests.unit.core.world.modules.test_effects import a_world, bring
@@ -93,6 +100,27 @@ def test_a_receipt_counts_of_a_signer_of_the_capability_and_of_an_administrator(
     assert bring(world, a_receipt(world, 1, key="worker")) == ""
     world.decide(naming(["ada"]))
     assert [bring(world, a_receipt(world, 2, key=key)) for key in (APPROVER, AUTHOR)] == ["unauthorized", ""]
+
+
+def shared_directory(genesis: Genesis) -> Genesis:
+    """The genesis with the labels of a party on its one member."""
+    directory = genesis.directory
+    member = dataclasses.replace(directory.members[0], member_id="ada-0")
+    members = (labelled(member, governance=directory.governance[0].key_id, address=""),)
+    return dataclasses.replace(genesis, directory=dataclasses.replace(directory, members=members))
+
+
+def test_a_world_that_is_founded_on_the_state_of_another_has_its_parties_and_no_administrators():
+    parameters = dataclasses.replace(PARAMETERS, leaseless=True)
+    chain, _ = do(solo_genesis("old", signer("solo"), signer("gov"), parameters=parameters, created_at_ms=1), [])
+    draft = StateDraft(chain.tree)
+    draft.put(ManifestRecord(content={"administrators": ["ada"], "gravity": 10}))
+    tree = draft.tree()
+    alone = another(state_of(dataclasses.replace(chain, tree=tree, state_root=tree.root)))
+    together = shared_directory(alone)
+    assert read_manifest(inherited_state(alone)).content == {"administrators": ["ada"], "gravity": 10}
+    assert read_manifest(inherited_state(together)).content == {"gravity": 10}
+    assert [[*governance_of(one.directory).parties.values()] for one in (alone, together)] == [[], ["ada"]]
 
 
 @pytest.mark.parametrize("rules", [0, 1])

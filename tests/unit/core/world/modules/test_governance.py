@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
 import pytest
@@ -21,7 +22,7 @@ from agentworld_core.world.modules.records import (
     read_manifest,
 )
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_core.world.state import StateDraft
+from agentworld_core.world.state import RULES, StateDraft
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, kinds, manifest, payload_of
 
@@ -259,6 +260,54 @@ def test_author_and_approver_differ_and_the_threshold_says_how_many_keys():
     assert alone.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
     assert alone.do(AUTHOR, "proposal.approve", {"proposal": number}).code == "unauthorized"
     assert alone.codes(alone.signed("twin", "proposal.approve", {"proposal": number}, key=AUTHOR)) == ["ok"]
+
+
+def approvals_by_one_key(world: GovernedWorld, number: int, count: int) -> list[str]:
+    names = [f"{index:060d}" for index in range(count)]
+    world.step(*[world.signed(name, "agent.register", {}, key=AUTHOR) for name in names])
+    return world.codes(*[world.signed(name, "proposal.approve", {"proposal": number}, key=AUTHOR) for name in names])
+
+
+def shadowed(rules: int) -> tuple[GovernedWorld, int]:
+    world = GovernedWorld(rules=rules)
+    world.governance = Governance(world.governance.key_ids, 2)
+    number = world.propose(PATCH)
+    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).ok
+    return world, number
+
+
+def test_a_key_that_counts_already_cannot_fill_a_proposal_with_approvals():
+    world, number = shadowed(RULES)
+    assert set(approvals_by_one_key(world, number, 600)) == {"unauthorized"}
+    assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
+    assert world.do(APPROVER, "proposal.apply", {"proposal": number}).ok
+
+
+@pytest.mark.parametrize("rules", [0, 1])
+def test_by_earlier_rules_it_can_and_then_what_has_no_room_is_refused_instead_of_stopping_the_world(rules):
+    world, number = shadowed(rules)
+    codes = approvals_by_one_key(world, number, 600)
+    assert (set(codes[:570]), set(codes[580:])) == ({"ok"}, {"too_large"})
+    assert world.do(APPROVER, "proposal.reject", {"proposal": number, "reason": "x" * 256}).code == "too_large"
+    assert world.do(APPROVER, "proposal.reject", {"proposal": number, "reason": ""}).ok
+    assert replay_events(world.first, world.events) == world.tree
+
+
+def test_a_report_that_has_no_room_in_its_proposal_is_refused(monkeypatch):
+    world = GovernedWorld()
+    number = world.propose(PATCH)
+    monkeypatch.setattr(governance, "MAX_VALUE_BYTES", len(ProposalRecord.read(world.tree, number).encode()))
+    assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == "too_large"
+    assert world.report(number) == {}
+
+
+def test_a_world_of_the_rules_0_takes_newer_ones_however_many_artifacts_it_has():
+    world = GovernedWorld()
+    pieces = [piece for number in range(1100) for piece in split_artifact(b"%d" % number)]
+    assert set(world.codes(*[world.signed(AUTHOR, "artifact.put", piece) for piece in pieces])) == {"ok"}
+    world.tree = step(world.tree, dataclasses.replace(world.next_input([]), rules=RULES), world.sandbox).tree
+    assert world.draft().rules == RULES
+    assert world.put(b"one more") == ["ok"]
 
 
 def test_a_key_and_its_successor_are_one_signature_for_a_proposal():
