@@ -44,12 +44,14 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
 
 
 async def test_a_client_on_js_libp2p_reads_a_world(client: Path, tmp_path: Path) -> None:
-    quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "1s", "libp2p": True})
-    signing = {"rotation": {"overlap": "1s"}}
+    quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "5s", "libp2p": True})
+    # The last epoch comes soon after nodes have told the DHT of the one before, so it lacks that of the heads at first.
+    signing = {"rotation": {"overlap": "4s"}}
     async with LocalWorld(tmp_path, quick, key(**signing)) as local:
         state = await local.up()
         # The genesis alone does not prove the heads of later epochs.
         await local.apply(quick, key(**signing, generation=2))
+        await local.when(lambda now: now.epoch == 3, "the old key is dropped")
         async with local.client() as gateway:
             peers = {member.member_id: member.peer_id for member in (await gateway.directory()).members}
             port = json.loads((local.data / "nodes" / "aurora-0" / "config.json").read_text())["p2p_port"]
@@ -61,7 +63,7 @@ async def test_a_client_on_js_libp2p_reads_a_world(client: Path, tmp_path: Path)
             heard, fetched, found, newest = map(json.loads, output.splitlines())
             block = (await gateway.blocks(heard["heard"], limit=1))[0].block
 
-    assert heard["epoch"] > 1
+    assert heard["epoch"] == 3
     assert heard["votes"] == 3, "two of three are no quorum"
     assert (block.height, block.state_root) == (fetched["block"], fetched["state_root"])
     assert set(found["providers"]) <= set(peers.values())

@@ -168,8 +168,8 @@ async function fetchBlob(requests, world, id) {
   return data[0]
 }
 
-// The DHT has nothing yet where a world is young, and js-libp2p gives up when a node that it wants to correct has learned
-// a newer value by then.
+// The DHT has nothing yet where a world is young, it has a new epoch later than gossip does, and js-libp2p gives up when
+// a node that it wants to correct has learned a newer value by then.
 async function untilItWorks(look) {
   const deadline = Date.now() + 120_000
   for (;;) {
@@ -224,7 +224,7 @@ async function main(world, genesisHash, address) {
     prove(head)
     return head.height
   })
-  const find = (key) => untilItWorks(() => node.contentRouting.get(text(key)))
+  const find = (key) => node.contentRouting.get(text(key))
   const say = (what) => console.log(JSON.stringify(what))
   try {
     const connection = await node.dial(multiaddr(address))
@@ -238,9 +238,16 @@ async function main(world, genesisHash, address) {
     })
     node.services.pubsub.subscribe(`aw.${world}.head`)
     const head = fromBytes('head', await heard)
-    for (const { content_hash } of fromBytes('log_start', await find(membershipKey)).directories) {
-      directories.push(nextDirectory(directories.at(-1), await fetchBlob(requests, world, content_hash)))
+    const learnEpochs = async () => {
+      const listed = fromBytes('log_start', await find(membershipKey)).directories
+      for (const { content_hash } of listed.slice(directories.length - 1)) {
+        directories.push(nextDirectory(directories.at(-1), await fetchBlob(requests, world, content_hash)))
+      }
     }
+    await untilItWorks(async () => {
+      await learnEpochs()
+      check(head.directory_epoch <= directories.length, `the DHT lacks epoch ${head.directory_epoch}`)
+    })
     prove(head)
     say({ heard: head.height, epoch: head.directory_epoch, votes: head.certificate.votes.length })
 
@@ -250,7 +257,7 @@ async function main(world, genesisHash, address) {
     const blocksKey = `/aw/world/${world}/blocks/${head.height - (head.height % 256)}`
     say({ providers: await untilItWorks(() => findProviders(node, blocksKey)) })
 
-    const newest = fromBytes('head', await find(headKey))
+    const newest = fromBytes('head', await untilItWorks(() => learnEpochs().then(() => find(headKey))))
     prove(newest)
     say({ found: newest.height, announcer: newest.announcer_id })
   } finally {
