@@ -284,7 +284,9 @@ STEPS: dict[str, Callable[[RunningWorld, int], Any]] = {
     "step", [step if step == "directory submitted" else pytest.param(step, marks=pytest.mark.long) for step in STEPS]
 )
 def test_an_operator_killed_at_any_step_finishes_the_rotation(aurora: RunningWorld, step: str) -> None:
-    old, generation = rotate(aurora)
+    made = [row["generation"] for row in aurora.namespace.status("awk", KEY).get("keys", [])]
+    old, asked = rotate(aurora)
+    generation = max(asked, max(made, default=0) + 1)  # a key that replaced a revoked one has taken a number
     wait_until(step, lambda: bool(STEPS[step](aurora, generation)), explain=aurora.namespace.explain)
     aurora.namespace.cluster.kill_operator()
     aurora.wait("the rotation ends", lambda: state_of(aurora, generation) == "Active")
