@@ -167,8 +167,8 @@ async def vote_twice(cheat: Host, witness: Host) -> None:
         await network.stop()
 
 
-async def name_an_administrator(ada: Host, *others: Host) -> None:
-    """A party grants nothing until enough of the others have approved that it may."""
+async def name_an_administrator(ada: Host, *others: Host) -> list[str]:
+    """A party grants nothing until enough of the others have approved that it may; returns their new agents."""
     key = next(ada.home.folder.glob("keys/*governance*/g1.pem"))
     grant = ("resource.grant", '{"agent_id": "agent-0", "kind": "gold", "amount": 5}')
     changes = {"patch": [{"set": {"path": ["administrators"], "value": [ada.name]}}]}
@@ -183,6 +183,7 @@ async def name_an_administrator(ada: Host, *others: Host) -> None:
         await host.does("proposal", "approve", number)
     await others[-1].does("proposal", "apply", number)
     await ada.does("submit", "--key", key, "--agent", author, *grant)
+    return [author, *(item["approver"] for item in (await ada.does("proposal", "show", number))["approvals"])]
 
 
 async def live(world: World, away_seconds: float) -> None:
@@ -196,7 +197,7 @@ async def live(world: World, away_seconds: float) -> None:
     for words in (("time", "--speed", "10"), ("reset", "--yes")):
         refusal = await (await ada.start(*words)).communicate()
         assert b"shared world" in refusal[1], refusal
-    await name_an_administrator(ada, bo, cy)
+    world.agents += await name_an_administrator(ada, bo, cy)
 
     await di.does("down")
     left = time.monotonic()
@@ -242,8 +243,7 @@ async def live(world: World, away_seconds: float) -> None:
         await host.when(lambda state, height=height: all(n["height"] >= height for n in state["nodes"]), "all is there")
         await host.does("verify", "--replay", "--genesis-hash", pinned)
         events, _ = await host.ended(await host.start("events", "agent.registered", "-o", "json"))
-        agents = [json.loads(line)["agent_id"] for line in events.splitlines()]
-        assert [agent for agent in agents if not agent.startswith("governance-")] == world.agents
+        assert [json.loads(line)["agent_id"] for line in events.splitlines()] == world.agents
     say(f"all five replay it, with all {len(world.agents)} actions that were acknowledged")
 
 

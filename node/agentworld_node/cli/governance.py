@@ -29,7 +29,7 @@ from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
 from agentworld_core.world.modules.records import APPROVED, SHADOWED, ProposalRecord
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, AgentOption, Answer, Gateway, command, command_group, typed
-from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers
+from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers, latest_directory
 from agentworld_node.cli.module_files import read_module, read_object
 from agentworld_node.cli.modules import module_app
 from agentworld_node.cli.output import console, print_pairs, print_rows
@@ -206,7 +206,7 @@ async def approve(
         except ActionNotTaken as error:
             if error.code == Unauthorized.code:
                 error.remedy = "approve it as another agent: --agent second, or any other new name"
-                if (await _directory(gateway)).governance_threshold > 1:
+                if (await latest_directory(gateway)).governance_threshold > 1:
                     error.remedy = "each key counts once: another one must approve it, as an agent of its own"
             raise
         return await _state(governor, number, key, gateway)
@@ -297,11 +297,6 @@ async def _governor(
         yield Governor(connected.client, connected.agent)
 
 
-async def _directory(gateway: str) -> Directory:
-    async with GatewayClient(gateway) as client:
-        return await client.directory()
-
-
 def _counted(record: ProposalRecord) -> list[object]:
     """Returns the ids of the keys that have signed for a proposal."""
     return [record.key_id, *(approval["key_id"] for approval in record.approvals)]
@@ -318,7 +313,7 @@ def _proposed(found: dict[str, Any], key: Path | None, gateway: str) -> Answer:
 
 async def _state(governor: Governor, number: int, key: Path | None, gateway: str) -> Answer:
     record = await governor.proposal(number)
-    directory = await _directory(gateway)
+    directory = await latest_directory(gateway)
 
     def for_people() -> None:
         console.print(f"proposal {number} is {record.state}")

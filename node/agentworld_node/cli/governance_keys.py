@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from agentworld_client import keys as key_files
+from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import Directory
@@ -14,6 +15,12 @@ from agentworld_node.cli.local import folder_behind
 from agentworld_node.local.home import WorldFolder
 
 NOT_NEEDED = "Not needed for a world that runs on this machine."
+
+
+async def latest_directory(gateway: str) -> Directory:
+    """Returns the newest directory that a gateway knows."""
+    async with GatewayClient(gateway) as client:
+        return await client.directory()
 
 
 def governance_signers(files: Sequence[Path], gateway: str, directory: Directory) -> list[Ed25519Signer]:

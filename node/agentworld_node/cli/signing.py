@@ -37,6 +37,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text import decode_text
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, command, command_group
 from agentworld_node.cli.directories import differences
+from agentworld_node.cli.governance_keys import latest_directory
 from agentworld_node.cli.local import folder_behind, local_worlds
 from agentworld_node.cli.output import Output, console, print_pairs, print_rows, value_text
 from agentworld_node.input_files import read_file, typed_text
@@ -64,7 +65,7 @@ async def revoke(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Write the revocation of a key."""
-    latest = await _latest(gateway)
+    latest = await latest_directory(gateway)
     statement = Revocation(
         world_id=latest.world_id,
         key_id=check_key_id(key_id, field="KEY_ID"),
@@ -94,7 +95,7 @@ async def directory(
 
     A world that is run from manifests goes back to what they say: there, change the manifests instead.
     """
-    latest, gone = await _latest(gateway), remove or []
+    latest, gone = await latest_directory(gateway), remove or []
     for key_id in gone:
         if key_id not in [key.key_id for key in latest.governance]:
             raise InvalidField("is no governance key", field="--remove-key", value=key_id, remedy="see keys list")
@@ -122,7 +123,7 @@ async def admit(
 
     It counts when enough parties have signed it, and the newcomer has joined and caught up.
     """
-    new, latest = given_card(card), await _latest(gateway)
+    new, latest = given_card(card), await latest_directory(gateway)
     if not is_shared(latest):
         remedy = "found one with others: `agentworld found`"
         raise InvalidField(
@@ -150,7 +151,7 @@ async def remove(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Write the next epoch without a party or a validator. Those that your own manifests name leave by these."""
-    latest = await _latest(gateway)
+    latest = await latest_directory(gateway)
     changes = dataclasses.replace(without(latest, name), reason=f"remove {', '.join(name)}"[:256])
     return _proposed(latest, _with_threshold(latest, changes, threshold), out)
 
@@ -253,11 +254,6 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
         return _answer(draft, file[0], "offered")
     write_draft(place, draft)
     return _answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
-
-
-async def _latest(gateway: str) -> Directory:
-    async with GatewayClient(gateway) as client:
-        return await client.directory()
 
 
 def _public_key(text: str) -> bytes:
