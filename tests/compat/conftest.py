@@ -1,4 +1,4 @@
-"""What release 1 has left behind, opened with the code of today."""
+"""Worlds that were stored by released versions, opened with the current code."""
 
 from __future__ import annotations
 
@@ -14,6 +14,9 @@ from pathlib import Path
 import pytest
 
 RELEASE = Path(__file__).parent / "release-1"
+"""The files of commit 3de7398, which wrote data directory format 1."""
+RELEASE_2 = Path(__file__).parent / "release-2"
+"""The files of commit 25bdcd97, which wrote data directory format 2."""
 
 
 @dataclass(frozen=True)
@@ -25,11 +28,17 @@ class Relic:
     gateway: str
 
 
+@pytest.fixture(scope="session", params=[RELEASE, RELEASE_2], ids=lambda directory: directory.name)
+def release(request: pytest.FixtureRequest) -> Path:
+    """Return the directory with the files of each release in turn."""
+    return request.param
+
+
 @pytest.fixture(scope="session")
-def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def stopped(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of `agentworld up` as the release has left it; nobody changes it."""
     place = tmp_path_factory.mktemp("stopped")
-    with tarfile.open(RELEASE / "world.tar.xz") as packed:
+    with tarfile.open(release / "world.tar.xz") as packed:
         packed.extractall(place, filter="data")
     return place / "world"
 

@@ -1,8 +1,9 @@
 """The public surface: all names that programs, scripts and dashboards may use, each with how it is called.
 
-``python surface.py COMMIT...`` writes into surface.json what these releases have together, and into resources.tar.xz
-the schemas of the last one. Each is read from a checkout of its own, oldest first: a form that a later release has
-changed for its users is printed, and the later one counts.
+``python surface.py COMMIT...`` adds the names of these releases to surface.json, and writes the schemas of the last one
+to resources.tar.xz. Each release is read from its own checkout, oldest first. If a release changes a recorded form in
+an incompatible way, the script prints both forms and records the newer one. Releases that are already recorded are not
+read again, because they import packages that are no longer installed.
 """
 
 from __future__ import annotations
@@ -255,7 +256,7 @@ def main() -> None:
         sys.path[:] = [str(checkout / "node"), str(checkout / "operator"), *others]
         json.dump(surface(whole=False), sys.stdout)
         return
-    together: dict[str, str] = {}
+    together = recorded()
     groups: dict[str, dict[str, str]] = {}
     for commit in sys.argv[1:]:
         found = _released(commit)

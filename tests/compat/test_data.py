@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import lzma
 import sqlite3
 from pathlib import Path
 
@@ -20,13 +21,16 @@ from agentworld_node.ledger.offline import FolderSource
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.pins import list_pins
 from agentworld_sandbox import WasmSandbox
-from tests.compat.conftest import RELEASE, Relic
+from tests.compat.conftest import RELEASE, RELEASE_2, Relic
 from tests.unit.node.maintenance.folders import files_below
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
 
-STATE_ROOT = "5e245fd7f8407662bd5d4bd712f6d72fc6e153d721a5e13a7966f8127ea07261"
-"""What the release itself had at height 10."""
+STATE_ROOTS = {
+    RELEASE: "5e245fd7f8407662bd5d4bd712f6d72fc6e153d721a5e13a7966f8127ea07261",
+    RELEASE_2: "6f56b2fd80cbde8976511a483acef348f62cc702316fdfdd7daa2d231f08d6e2",
+}
+"""The state root that each release computed at height 10."""
 DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
 """What it had after a module had denied an action that another module had noted before."""
 
@@ -41,12 +45,12 @@ def test_a_data_folder_is_whole_and_stays_as_it_is(stopped: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["world", "node", "archive"])
-async def test_it_replays_to_the_same_state(stopped: Path, kind: str) -> None:
+async def test_it_replays_to_the_same_state(release: Path, stopped: Path, kind: str) -> None:
     folder = stopped if kind == "world" else stopped / "nodes" / "relic-0"
-    source = ArchiveSource(RELEASE / "export.tar") if kind == "archive" else FolderSource(folder)
+    source = ArchiveSource(release / "export.tar") if kind == "archive" else FolderSource(folder)
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
     report = await verifier.verify(source)
-    assert (report.height, report.state_root) == (10, STATE_ROOT)
+    assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     if isinstance(source, ArchiveSource):
         source.check_rest(verifier.chain)
         source.close()
@@ -60,6 +64,27 @@ async def test_what_modules_kept_of_denied_actions_stays_in_its_world() -> None:
     source.close()
 
 
+@pytest.mark.parametrize(
+    ("name", "state_root"),
+    [
+        ("denied.tar", "e00bb3defdaa9f6ff4d77a4c040ec70e7162a5257d68ba640d0ec9192e237de4"),
+        ("rules.tar.xz", "7a66df81de2cf3ec426ca61c17c51103c609c1bda21163682f3baa1cc7e8f2a6"),
+    ],
+    ids=["webassembly", "python"],
+)
+async def test_modules_of_protocol_version_3_replay_to_the_same_root(
+    name: str, state_root: str, tmp_path: Path
+) -> None:
+    archive = RELEASE_2 / name
+    if archive.suffix == ".xz":
+        archive = tmp_path / archive.stem
+        archive.write_bytes(lzma.decompress((RELEASE_2 / name).read_bytes()))
+    source = ArchiveSource(archive)
+    verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox())
+    assert (await verifier.verify(source)).state_root == state_root
+    source.close()
+
+
 def test_nodes_of_the_release_read_the_configuration_that_is_written_today(stopped: Path) -> None:
     """A World may name an older image, which refuses fields that it does not know: new ones go into NodeSettings."""
     released = json.loads((stopped / "nodes" / "relic-0" / "config.json").read_text())
@@ -68,16 +93,16 @@ def test_nodes_of_the_release_read_the_configuration_that_is_written_today(stopp
     assert written["lease"].keys() <= released["lease"].keys()
 
 
-async def test_an_archive_is_imported(tmp_path: Path) -> None:
-    report = await import_archive(RELEASE / "export.tar", tmp_path / "data", sandbox=WasmSandbox())
-    assert (report.height, report.state_root) == (10, STATE_ROOT)
+async def test_an_archive_is_imported(release: Path, tmp_path: Path) -> None:
+    report = await import_archive(release / "export.tar", tmp_path / "data", sandbox=WasmSandbox())
+    assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     assert (await asyncio.to_thread(check, tmp_path / "data")).is_whole
 
 
-def test_a_world_goes_on(relic: Relic) -> None:
+def test_a_world_goes_on(release: Path, relic: Relic) -> None:
     """Whether it takes actions, the client program shows; here that its former blocks are in front of the new ones."""
     source = FolderSource(relic.folder / "nodes" / "relic-0" / "data")
-    assert asyncio.run(source.block(10)).block.state_root == STATE_ROOT
+    assert asyncio.run(source.block(10)).block.state_root == STATE_ROOTS[release]
 
 
 def test_a_queue_of_alerts_keeps_the_newest_letter_about_each_subject(tmp_path: Path) -> None:

@@ -6,12 +6,13 @@ import contextlib
 import io
 import json
 import sys
+from pathlib import Path
 
 import pytest
 
 from agentworld_node.cli import main
 from tests.compat import client
-from tests.compat.conftest import RELEASE, Relic
+from tests.compat.conftest import Relic
 from tests.compat.observe import Ended, observe, observe_routes
 from tests.compat.surface import is_kept, recorded, surface
 
@@ -59,13 +60,15 @@ def run(words: list[str]) -> Ended:
     return code, output.getvalue(), errors.getvalue()
 
 
-def test_commands_and_routes_keep_flags_codes_and_fields(relic: Relic, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_and_routes_keep_flags_codes_and_fields(
+    release: Path, relic: Relic, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("AGENTWORLD_GATEWAY", relic.gateway)
     # Once an earlier test has used a bucket, a command ends its process at once: that would be this run, as a success.
     monkeypatch.setattr("os._exit", sys.exit)
-    before = {item["command"]: item for item in json.loads((RELEASE / "commands.json").read_text())}
+    before = {item["command"]: item for item in json.loads((release / "commands.json").read_text())}
     broken = []
-    found = observe(run, keys=relic.folder, archive=RELEASE / "export.tar", stopped=relic.stopped)
+    found = observe(run, keys=relic.folder, archive=release / "export.tar", stopped=relic.stopped)
     for item in (*found, *observe_routes(relic.gateway)):
         old = before.pop(item["command"])
         gone = sorted(set(old["fields"]) - set(item["fields"]))

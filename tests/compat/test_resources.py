@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from agentworld_node.local.manifests import read_manifests
-from tests.compat.conftest import RELEASE
+from tests.compat.conftest import RELEASE, RELEASE_2
 
 ROOT = Path(__file__).parents[2]
 CHART = "charts/agent-world"
@@ -57,8 +57,9 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("example", ["quickstart", "kubernetes/world.yaml", "kubernetes/world-full.yaml"])
-def test_examples_are_accepted(released: Path, example: str) -> None:
-    assert read_manifests([released / "examples" / example]).given
+@pytest.mark.parametrize("release", [RELEASE, RELEASE_2], ids=lambda directory: directory.name)
+def test_examples_are_accepted(release: Path, example: str, tmp_path: Path) -> None:
+    assert read_manifests([unpacked(release / "resources.tar.xz", tmp_path) / "examples" / example]).given
 
 
 @pytest.mark.parametrize("kind", ["world", "validator", "membershipkey"])
