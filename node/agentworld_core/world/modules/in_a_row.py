@@ -15,6 +15,7 @@ from agentworld_core.world.modules.sandbox import EarlyAnswer
 
 MOST = 128
 """How many calls are made in a row: so many outputs wait at most."""
+_SEARCHED_PER_CALL = 8
 
 
 class CallsInARow:
@@ -53,7 +54,9 @@ class CallsInARow:
         return all(read(key) == found for key, found in answer.read)
 
     def _ask(self, action: Trigger, state: bytes, following: Iterable[Trigger]) -> EarlyAnswer | None:
-        others = (other for other in following if other.kinds not in self._alone)
+        # Without a limit, each action could search the rest of the block and find only kinds that are called alone.
+        nearby = islice(following, _SEARCHED_PER_CALL * self._size)
+        others = (other for other in nearby if other.kinds not in self._alone)
         actions = [action, *islice(others, self._size - 1)]
         if len(actions) < 2:
             self._size = 2

@@ -26,6 +26,7 @@ from agentworld_core.world.modules.documents import (
     take_text,
     take_version,
 )
+from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import ALLOC, MEMORY
 from agentworld_core.world.state import ROWS, RULES
 
@@ -198,8 +199,8 @@ _OPTIONAL = ("role", "subscriptions", "required_caps", "limits")
 #
 # A rule is ``{"path": "/payload/to/0", OPERATOR: VALUE}`` with exactly one of ``eq ne gt gte lt lte glob``. A list of
 # rules matches when all do; ``{"all": [...], "any": [...]}`` when all of the first and one of the second do. A pointer
-# that leads nowhere matches no rule, ``ne`` included. Numbers are compared with numbers alone. There are no regular
-# expressions: their cost can explode and their meaning follows a library; ``glob`` knows ``*`` and ``?``.
+# that leads nowhere matches no rule, ``ne`` included. Numbers are compared with numbers alone. Manifests have no
+# regular expressions: their cost can explode and their meaning follows a library; ``glob`` knows ``*`` and ``?``.
 
 MAX_RULES = 16
 MAX_POINTER_LENGTH = 256
@@ -309,29 +310,6 @@ def _equal(found: Any, operand: Any) -> bool:
 
 def _glob(found: Any, pattern: Any) -> bool:
     return type(found) is str and len(found) <= MAX_GLOB_TEXT and glob_matches(pattern, found)
-
-
-def glob_matches(pattern: str, text: str) -> bool:
-    """True when the whole text fits the pattern: ``*`` stands for any characters, ``?`` for one.
-
-    Only the last ``*`` is ever tried again, so the cost is at most the product of both lengths.
-    """
-    at = star = mark = 0
-    place = 0
-    seen = False
-    while place < len(text):
-        if at < len(pattern) and pattern[at] == "*":
-            seen, star, mark = True, at, place
-            at += 1
-        elif at < len(pattern) and pattern[at] in ("?", text[place]):
-            at += 1
-            place += 1
-        elif seen:
-            mark += 1
-            at, place = star + 1, mark
-        else:
-            return False
-    return all(character == "*" for character in pattern[at:])
 
 
 def _ordered(compare: Callable[[int, int], bool]) -> Callable[[Any, Any], bool]:

@@ -1,0 +1,102 @@
+"""Routing within one step: the modules that an action or event is sent to, and the actions that follow."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import field
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.world.modules.apply import Called, ModuleTable
+from agentworld_core.world.modules.manifest import ModuleManifest
+from agentworld_core.world.modules.output import Trigger
+
+# A module can emit a new kind with every event, so the routes of a step need a limit.
+MAX_CACHED_ROUTES = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class _Route:
+    called: Called
+    modules: tuple[ModuleManifest, ...]
+    has_filters: bool
+
+
+class Router:
+    """Finds the subscribers of triggers. The filters for a trigger are evaluated at most once for each stage."""
+
+    def __init__(self, table: ModuleTable):
+        self._table = table
+        self._routes: dict[tuple[str, tuple[str, ...]], _Route] = {}
+        self._filtered: dict[tuple[str, Trigger], list[ModuleManifest]] = {}
+
+    def candidates(self, stage: str, kinds: tuple[str, ...]) -> Sequence[ModuleManifest]:
+        """Return the modules that subscribe to one of these kinds, without evaluating their filters."""
+        return self._route(stage, kinds).modules
+
+    def subscribers(self, stage: str, trigger: Trigger) -> Sequence[ModuleManifest]:
+        """Return the candidates whose filters the trigger passes, in order of their ids."""
+        route = self._route(stage, trigger.kinds)
+        if not route.has_filters:
+            return route.modules
+        modules = self._filtered.get((stage, trigger))
+        if modules is None:
+            modules = self._filtered[stage, trigger] = [
+                module
+                for module, filters in route.called
+                if not filters or any(one.matches(trigger.document) for one in filters)
+            ]
+        return modules
+
+    def expects_call(self, module: ModuleManifest, stage: str, trigger: Trigger) -> bool:
+        """Return whether a module will be called for a trigger whose turn has not come yet."""
+        return id(module) in map(id, self.subscribers(stage, trigger))  # to compare manifests would take longer
+
+    def _route(self, stage: str, kinds: tuple[str, ...]) -> _Route:
+        route = self._routes.get((stage, kinds))
+        if route is None:
+            if len(self._routes) >= MAX_CACHED_ROUTES:
+                self._routes.clear()
+            called = self._table.called_for(stage, kinds)
+            modules = tuple([module for module, _ in called])
+            route = self._routes[stage, kinds] = _Route(called, modules, any(filters for _, filters in called))
+        return route
+
+
+@dataclass(slots=True)
+class _Search:
+    """The progress of one search through the actions of a step."""
+
+    positions: list[int] = field(default_factory=list)  #: of the matches so far, ascending
+    next_position: int = 0
+
+
+class Lookahead:
+    """Finds the actions after the current one that a module will probably be called for.
+
+    Each search continues where it stopped. If it started again at the current action, a block of actions that find
+    no match, such as overridden ones, would cost time quadratic in its size.
+
+    ``trigger_at`` returns None for an action that modules will not see.
+    """
+
+    def __init__(self, count: int, *, current: Callable[[], int], trigger_at: Callable[[int], Trigger | None]):
+        self._count, self._current, self._trigger_at = count, current, trigger_at
+        self._triggers: dict[int, Trigger | None] = {}
+        self._searches: dict[Hashable, _Search] = {}
+
+    def following(self, key: Hashable, matches: Callable[[Trigger], bool]) -> Iterator[Trigger]:
+        """Yield the matching actions after the current one. Pass the same condition whenever the key is the same."""
+        search, current = self._searches.setdefault(key, _Search()), self._current()
+        for index in range(bisect_right(search.positions, current), len(search.positions)):
+            trigger = self._triggers[search.positions[index]]
+            assert trigger is not None, "it has matched"
+            yield trigger
+        for position in range(max(search.next_position, current + 1), self._count):
+            search.next_position = position + 1
+            if position not in self._triggers:
+                self._triggers[position] = self._trigger_at(position)
+            trigger = self._triggers[position]
+            if trigger is not None and matches(trigger):
+                search.positions.append(position)
+                yield trigger

@@ -1,0 +1,163 @@
+"""The work of routing actions and events to modules is linear in the input, or is charged as fuel."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from agentworld_core.world.modules import execution
+from agentworld_core.world.modules.apply import ModuleTable, open_table
+from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
+from agentworld_core.world.modules.patterns import glob_matches
+from agentworld_core.world.modules.sandbox import EarlyAnswer, ModuleCall
+from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, encoded
+from tests.work import count_lines
+
+MANY_CALLS = {**LIMITS, "max_call_rate": 4096, "max_emits": 64}
+
+
+def silent(_given: dict[str, Any]) -> Any:
+    return {}
+
+
+def create_world(*, rules: int = 3, sandbox: FakeSandbox | None = None) -> GovernedWorld:
+    world = GovernedWorld(rules=rules, sandbox=sandbox)
+    world.enter("ada")
+    return world
+
+
+def create_table(subscriptions: list[dict[str, Any]]) -> ModuleTable:
+    world = create_world()
+    world.install("listener", silent, subscriptions=subscriptions)
+    table = open_table(world.tree)
+    assert table is not None
+    return table
+
+
+# Glob patterns
+
+
+def released_glob_matches(pattern: str, text: str) -> bool:
+    """Match as the released versions do; blocks that they have committed must keep their results."""
+    at = star = mark = place = 0
+    seen = False
+    while place < len(text):
+        if at < len(pattern) and pattern[at] == "*":
+            seen, star, mark = True, at, place
+            at += 1
+        elif at < len(pattern) and pattern[at] in ("?", text[place]):
+            at += 1
+            place += 1
+        elif seen:
+            mark += 1
+            at, place = star + 1, mark
+        else:
+            return False
+    return all(character == "*" for character in pattern[at:])
+
+
+def words(alphabet: str, longest: int) -> list[str]:
+    return ["".join(word) for size in range(longest + 1) for word in itertools.product(alphabet, repeat=size)]
+
+
+def test_all_short_globs_match_as_in_released_versions():
+    for pattern, text in itertools.product(words("ab*?", 5), words("ab*", 4)):
+        assert glob_matches(pattern, text) == released_glob_matches(pattern, text), (pattern, text)
+
+
+@given(st.lists(st.tuples(st.sampled_from("a*?.[\\\n$é😀"), st.text("a*?.[\\\n$é😀", max_size=2)), max_size=12))
+def test_globs_with_special_characters_match_as_in_released_versions(parts: list[tuple[str, str]]):
+    pattern = "".join(character for character, _ in parts)
+    text = "".join(filling if character in "*?" else character for character, filling in parts)
+    for candidate in (text, text + "\n", text[1:]):
+        assert glob_matches(pattern, candidate) == released_glob_matches(pattern, candidate)
+
+
+@pytest.mark.parametrize("pattern", ["*" + "a" * 100 + "b", "*" + "a?" * 50 + "b*"], ids=["suffix", "wildcards"])
+def test_a_glob_does_not_step_through_the_text_in_python(pattern: str):
+    glob_matches(pattern, "a")
+    assert count_lines(lambda: glob_matches(pattern, "a" * MAX_GLOB_TEXT)) < 100
+
+
+# Kinds
+
+KINDS = st.sampled_from(["a", "a.b", "a.bc", "ab", "b.a", "step.beat", "module.emitted"])
+PATTERNS = st.one_of(KINDS, st.sampled_from(["*", "a*", "a.*", "a.b*", "b*", "step.*", "module.*"]))
+
+
+@settings(max_examples=30, deadline=None)
+@given(st.lists(st.lists(PATTERNS, min_size=1, max_size=3), min_size=1, max_size=4), st.lists(KINDS, min_size=1))
+def test_the_index_finds_the_subscriptions_whose_patterns_match(patterns: list[list[str]], names: list[str]):
+    events = [{"event_kinds": some, "filters": [{"path": "", "eq": number}]} for number, some in enumerate(patterns)]
+    table = create_table([*events, *({"action_kinds": some} for some in patterns)])
+    expected = [
+        number
+        for number, some in enumerate(patterns)
+        if any(kind_matches(one, name) for one in some for name in names if (one, names[0]) != ("*", "step.beat"))
+    ]
+    called = table.called_for("post_event", names)
+    assert [one.every[0].operand for _, filters in called for one in filters] == expected
+    for name in names:
+        assert table.handles(name) == any(kind_matches(one, name) for some in patterns for one in some if one != "*")
+
+
+def test_looking_up_a_new_kind_does_not_visit_every_pattern():
+    def lines_with(subscriptions: int) -> int:
+        table = create_table(
+            [{"action_kinds": [f"k{row}.n{column}" for column in range(16)]} for row in range(subscriptions)]
+        )
+        return count_lines(lambda: (table.called_for("pre_action", ("new.kind",)), table.handles("new.kind")))
+
+    assert lines_with(16) < 2 * lines_with(1)
+
+
+# Looking ahead
+
+
+@pytest.mark.parametrize("max_batch", [0, 64], ids=["speculative calls", "batches"])
+def test_looking_ahead_past_overridden_actions_is_linear_in_the_block(max_batch: int):
+    def override(given: dict[str, Any]) -> Any:
+        instead = {"kind": "lake.fish", "payload": {}}
+        decision = {"action_id": given["action"]["action_id"], "verdict": "modify", "override_action": instead}
+        return {"emits": [{"kind": "rule.decision", "payload": decision}]}
+
+    def lines_for(count: int) -> int:
+        world = create_world()
+        world.install("warden", override, limits=MANY_CALLS)
+        after = [{"action_kinds": ["lake.fish"], "stage": "post_action"}]
+        world.install("lake", silent, subscriptions=after, limits={**MANY_CALLS, "max_batch": max_batch})
+        actions = [world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(count)]
+        lines = count_lines(lambda: world.step(*actions))
+        assert sum(event.kind == "action.overridden" for event in world.events) == count
+        return lines
+
+    assert lines_for(200) < 4.4 * lines_for(50)
+
+
+class WastefulSandbox(FakeSandbox):
+    """Makes speculative calls that use all of their fuel, and of which only the first can be used."""
+
+    speculative_fuel = 0
+
+    def call_in_a_row(
+        self, call: ModuleCall, inputs: Sequence[tuple[bytes, bytes]], *, rows: bytes, state: bytes
+    ) -> Sequence[EarlyAnswer]:
+        wasted = [EarlyAnswer(b"another state", encoded({}), call.limits.fuel, [])] * (len(inputs) - 1)
+        self.speculative_fuel += sum(answer.fuel_used for answer in wasted)
+        return [EarlyAnswer(state, encoded({}), self.fuel, []), *wasted]
+
+
+def test_discarded_speculative_calls_have_a_fuel_limit():
+    sandbox = WastefulSandbox()
+    world = create_world(sandbox=sandbox)
+    after = [{"action_kinds": ["agent.move"], "stage": "post_action"}]
+    limits = {**MANY_CALLS, "max_gas": SYSTEM_LIMITS.max_gas}
+    world.install("lake", silent, kind="reducer", subscriptions=after, limits=limits)
+    assert set(world.codes(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(300)])) == {"ok"}
+    assert 0 < sandbox.speculative_fuel <= 2 * execution.STEP_FUEL
