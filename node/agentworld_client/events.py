@@ -12,6 +12,7 @@ from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.ids import check_id
 from agentworld_core.world.modules.apply import MODULE_EMITTED, MODULE_STATE_UPDATED
 from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.patterns import KindIndex
 
 
 @dataclass(frozen=True)
@@ -117,9 +118,18 @@ class EventFilter:
 
     def takes(self, event: Mapping[str, Any], actor: str | None = None) -> bool:
         """True for an event of a block that is wanted; an action of ``actor`` has caused it."""
-        if self.kinds and not Event.from_json(event).is_one_of(self.kinds):
+        if self.kinds and not self._has_wanted_kind(event):
             return False
-        return self.agent is None or self.agent in concerned(event["kind"], event["payload"], actor)
+        return self.agent in (None, actor) or self.agent in concerned(event["kind"], event["payload"], actor)
+
+    @functools.cached_property
+    def _kind_index(self) -> KindIndex[str]:
+        return KindIndex((kind, kind) for kind in set(self.kinds))
+
+    def _has_wanted_kind(self, event: Mapping[str, Any]) -> bool:
+        if self._kind_index.find(event["kind"]):
+            return True
+        return event["kind"] == MODULE_EMITTED and bool(self._kind_index.find(str(event["payload"]["kind"])))
 
     def block(self, block: dict[str, Any]) -> dict[str, Any] | None:
         """Returns a block with the wanted events and the actions that caused them, None when it has no such events."""

@@ -64,8 +64,7 @@ class Moment:
         if since is None:
             found = ((name, None, data) for name, data in self.tree.items(start, after=last))
         else:
-            changes = self.tree.changes(since.tree)
-            found = (change for change in changes if change[0] > last and change[0].startswith(start))
+            found = self.tree.changes(since.tree, start, after=last)
         for name, before, data in found:
             size += len(before or b"") + len(data or b"")
             if len(entries) == limit or (entries and size > max_bytes):

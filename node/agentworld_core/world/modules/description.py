@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_core.codec import Value
+from agentworld_core.codec import Value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.documents import kind_matches, read_json, take_pattern
@@ -64,8 +64,27 @@ def _check_field(value: Value, field: str) -> None:
     for inner in _INNER.values():
         if inner in schema:
             _check_field(schema[inner], f"{field}.{inner}")
-    if "default" in schema and not fits(schema, schema["default"]):
+    if "default" in schema and not _all_fit(schema, [schema["default"]]):
         raise InvalidField(f"must be {meaning(schema)}", field=f"{field}.default", value=schema["default"])
+
+
+def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
+    """Return whether all values fit a schema that has been checked.
+
+    ``fits`` reads an enum again for each item of a list, which is quadratic in the size of a description. This checks
+    one level of nesting at a time, and so reads each enum once.
+    """
+    if "enum" in schema:
+        return set(map(encode_value, values)) <= set(map(encode_value, schema["enum"]))
+    outer = {word: item for word, item in schema.items() if word not in _INNER.values()}
+    if not all(fits(outer, value) for value in values):
+        return False
+    containers = [value for value in values if value is not None]
+    if "items" in schema:
+        return _all_fit(schema["items"], [item for value in containers for item in value])
+    if "additionalProperties" in schema:
+        return _all_fit(schema["additionalProperties"], [item for value in containers for item in value.values()])
+    return True
 
 
 def _take(value: Value, field: str, words: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,0 +1,122 @@
+"""The work of a query follows the size of its answer, not the size of the world."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from agentworld_client.events import Event, EventFilter
+from agentworld_core.codec import encode_value
+from agentworld_core.errors import InvalidField
+from agentworld_core.world.modules.description import take_payload
+from agentworld_core.world.payloads import fits
+from agentworld_core.world.tree import Tree
+from agentworld_node.ledger.state_view import Moment
+from tests.work import count_lines
+
+
+def moment_of(entries: dict[bytes, bytes]) -> Moment:
+    tree = Tree.of(entries)
+    return Moment(1, "", tree.root, tree)
+
+
+def objects(count: int, value: str) -> dict[bytes, bytes]:
+    return {b"object/%05d" % number: encode_value(value * 100) for number in range(count)}
+
+
+@pytest.mark.parametrize("earlier_value", ["a", ""], ids=["changed", "created"])
+@pytest.mark.parametrize(("prefix", "position"), [("", 0.0), ("", 0.9), ("agent/", 0.0), ("zebra/", 0.0)])
+def test_a_page_of_differences_does_not_visit_the_others(earlier_value: str, prefix: str, position: float) -> None:
+    def lines_for(count: int) -> int:
+        earlier, later = (
+            moment_of(objects(count, earlier_value) if earlier_value else {}),
+            moment_of(objects(count, "b")),
+        )
+        after = f"object/{int(count * position):05d}" if position else ""
+        return count_lines(lambda: later.entries(prefix, after=after, limit=5, max_bytes=2**20, since=earlier))
+
+    assert lines_for(5_000) < 2 * lines_for(500)
+
+
+KEYS = st.text("abq", min_size=1, max_size=4).map(str.encode)
+STATES = st.dictionaries(KEYS, st.sampled_from([encode_value(1), encode_value("x" * 1500), encode_value("y" * 1500)]))
+
+
+@given(STATES, STATES, st.text("abq", max_size=2), st.text("abq", max_size=3))
+def test_a_page_has_the_differences_in_its_range(
+    earlier: dict[bytes, bytes], changes: dict[bytes, bytes], prefix: str, after: str
+) -> None:
+    for later in (changes, earlier | changes):
+        page = moment_of(later).entries(prefix, after=after, limit=999, max_bytes=2**20, since=moment_of(earlier))
+        changed = [key.decode() for key in sorted(earlier | later) if earlier.get(key) != later.get(key)]
+        assert [entry["key"] for entry in page["entries"]] == [
+            key for key in changed if key > after and key.startswith(prefix)
+        ]
+
+
+def emitted(name: str, payload: Any) -> dict[str, Any]:
+    said = {"kind": name, "payload": payload}
+    return {"event_id": 1, "tick": 1, "kind": "module.emitted", "payload": said, "caused_by": ""}
+
+
+def test_an_event_filter_does_not_try_each_of_its_kinds() -> None:
+    def lines_for(count: int) -> int:
+        wanted = EventFilter.of(",".join(f"k{number}*" for number in range(count)), None)
+        wanted.takes(emitted("lake.caught", {}))
+        return count_lines(lambda: wanted.takes(emitted("lake.caught", {})))
+
+    assert lines_for(200) < 2 * lines_for(1)
+
+
+@given(st.lists(st.sampled_from(["*", "lake.*", "lake.c*", "lake", "lake.caught", "module.*", "l*"]), min_size=1))
+def test_an_event_filter_takes_the_events_of_its_kinds(kinds: list[str]) -> None:
+    for name in ("lake", "lake.caught", "lake.grown", "shop.sold"):
+        event = emitted(name, {})
+        assert EventFilter(tuple(kinds)).takes(event) == Event.from_json(event).is_one_of(kinds)
+
+
+def test_the_payload_is_not_searched_for_an_agent_that_is_known_to_be_concerned() -> None:
+    wanted, event = EventFilter(agent="ada"), emitted("lake.caught", list(range(1000)))
+    assert count_lines(lambda: wanted.takes(event, "ada")) < 100
+
+
+def test_checking_a_default_against_an_enum_is_linear_in_the_description() -> None:
+    def lines_for(count: int) -> int:
+        field = {"type": "array", "items": {"enum": list(range(count))}, "default": [count - 1] * count}
+        return count_lines(lambda: take_payload(json.loads(json.dumps({"properties": {"x": field}})), "kind"))
+
+    assert lines_for(400) < 5 * lines_for(100)
+
+
+VALUES = st.recursive(
+    st.sampled_from([None, True, 0, 2, "a"]),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from("xy"), inner),
+    max_leaves=5,
+)
+SCHEMAS = st.recursive(
+    st.sampled_from([{}, {"type": "integer", "minimum": 1}, {"enum": [1, 2, "a", [2]]}, {"type": ["string", "null"]}]),
+    lambda inner: inner.flatmap(
+        lambda schema: st.sampled_from(
+            [
+                {"type": "array", "items": schema, "maxItems": 2},
+                {"type": ["array", "null"], "items": schema},
+                {"type": "object", "additionalProperties": schema},
+            ]
+        )
+    ),
+    max_leaves=3,
+)
+
+
+@given(SCHEMAS, VALUES)
+def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str, Any], default: Any) -> None:
+    payload: Any = {"properties": {"x": {**schema, "default": default}}}
+    if fits(schema, default):
+        take_payload(payload, "kind")
+    else:
+        with pytest.raises(InvalidField, match="default"):
+            take_payload(payload, "kind")
