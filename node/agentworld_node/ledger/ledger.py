@@ -53,6 +53,7 @@ from agentworld_core.world.modules.execution import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_node.async_tools import begin
+from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
     BEGUN_AT,
     BUNDLE_HEAD,
@@ -108,6 +109,7 @@ class Ledger:
         self.executes = True
         """Otherwise it has no state: it takes blocks by ``add``, with all that others have computed."""
         self._world = folder.world
+        self._action_counts = ActionCounts(folder.world.count_actions, lambda: self.first_height)
         self._votes = folder.votes
         self.begun_at = int(folder.world.fact(BEGUN_AT) or 1)
         """The height of the block that this ledger began with; it has not executed those before it."""
@@ -484,7 +486,7 @@ class Ledger:
         length = max(1, -(-(last - first + 1) // buckets))
         for start in range(first, last + 1, length):
             entry = self._world.block_at(start)
-            actions, refusals = self._world.count_actions(start, min(start + length, last + 1))
+            actions, refusals = self._action_counts.between(start, min(start + length, last + 1))
             if entry is not None:  # else it has just been removed
                 found.append({"height": start, "time_ms": entry.time_ms, "actions": actions, "refusals": refusals})
         return found
