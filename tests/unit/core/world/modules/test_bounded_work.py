@@ -10,12 +10,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agentworld_core.errors import Unsupported
 from agentworld_core.world.modules import execution
 from agentworld_core.world.modules.apply import ModuleTable, open_table
 from agentworld_core.world.modules.documents import kind_matches
 from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import EarlyAnswer, ModuleCall
+from tests.unit.core.world.agents import WORLD, check_admission
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, encoded
 from tests.work import count_lines
 
@@ -161,3 +163,19 @@ def test_discarded_speculative_calls_have_a_fuel_limit():
     world.install("lake", silent, kind="reducer", subscriptions=after, limits=limits)
     assert set(world.codes(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(300)])) == {"ok"}
     assert 0 < sandbox.speculative_fuel <= 2 * execution.STEP_FUEL
+
+
+# Admission
+
+
+def test_the_advice_for_an_unknown_kind_does_not_list_all_patterns():
+    def advice_with(subscriptions: int) -> str:
+        world = create_world()
+        listed = [{"action_kinds": [f"k{row:x}.n{column:x}" for column in range(16)]} for row in range(subscriptions)]
+        world.install("listener", silent, subscriptions=listed)
+        with pytest.raises(Unsupported) as raised:
+            check_admission(world.tree, world.signed("ada", "new.kind", {}), world_id=WORLD)
+        return str(raised.value.remedy)
+
+    assert "k0.nf" in advice_with(1)
+    assert len(advice_with(16)) == len(advice_with(12))
