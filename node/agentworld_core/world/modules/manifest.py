@@ -207,6 +207,7 @@ MAX_POINTER_LENGTH = 256
 MAX_POINTER_DEPTH = 16
 MAX_OPERAND_LENGTH = 256
 MAX_GLOB_TEXT = 4096
+GLOB_CHARACTER_FUEL = 100  # for each character of a pattern, however short the text is
 
 _MISSING = object()
 
@@ -232,6 +233,14 @@ class Filter:
         if not all(_holds(rule, document) for rule in self.every):
             return False
         return not self.some or any(_holds(rule, document) for rule in self.some)
+
+
+def glob_fuel(rule: Rule, document: Value) -> int:
+    """Return the fuel of a glob rule for a document: one unit for each character comparison that it may need."""
+    text = _follow(document, rule.path)
+    if type(text) is not str or len(text) > MAX_GLOB_TEXT:
+        return 0
+    return len(str(rule.operand)) * (len(text) + GLOB_CHARACTER_FUEL)
 
 
 def parse_filter(value: Value, field: str) -> Filter:

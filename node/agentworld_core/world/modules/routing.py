@@ -8,18 +8,31 @@ from dataclasses import field
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.apply import Called, ModuleTable
-from agentworld_core.world.modules.manifest import ModuleManifest
+from agentworld_core.world.modules.manifest import ModuleManifest, Rule, glob_fuel
 from agentworld_core.world.modules.output import Trigger
 
 # A module can emit a new kind with every event, so the routes of a step need a limit.
 MAX_CACHED_ROUTES = 1024
+SUBSCRIBER_FUEL = 1_000
+FILTER_RULE_FUEL = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Route:
+class Route:
+    """The modules that subscribe to some kinds at a stage, in order of their ids, before their filters are applied."""
+
+    stage: str
     called: Called
     modules: tuple[ModuleManifest, ...]
-    has_filters: bool
+    rule_count: int
+    globs: tuple[Rule, ...]
+
+    def fuel(self, trigger: Trigger) -> int:
+        """Return the fuel for routing a trigger, as if every filter rule had to be evaluated."""
+        fuel = SUBSCRIBER_FUEL * len(self.modules) + FILTER_RULE_FUEL * self.rule_count
+        for rule in self.globs:
+            fuel += glob_fuel(rule, trigger.document)
+        return fuel
 
 
 class Router:
@@ -27,40 +40,34 @@ class Router:
 
     def __init__(self, table: ModuleTable):
         self._table = table
-        self._routes: dict[tuple[str, tuple[str, ...]], _Route] = {}
+        self._routes: dict[tuple[str, tuple[str, ...]], Route] = {}
         self._filtered: dict[tuple[str, Trigger], list[ModuleManifest]] = {}
 
-    def candidates(self, stage: str, kinds: tuple[str, ...]) -> Sequence[ModuleManifest]:
-        """Return the modules that subscribe to one of these kinds, without evaluating their filters."""
-        return self._route(stage, kinds).modules
-
-    def subscribers(self, stage: str, trigger: Trigger) -> Sequence[ModuleManifest]:
-        """Return the candidates whose filters the trigger passes, in order of their ids."""
-        route = self._route(stage, trigger.kinds)
-        if not route.has_filters:
-            return route.modules
-        modules = self._filtered.get((stage, trigger))
-        if modules is None:
-            modules = self._filtered[stage, trigger] = [
-                module
-                for module, filters in route.called
-                if not filters or any(one.matches(trigger.document) for one in filters)
-            ]
-        return modules
-
-    def expects_call(self, module: ModuleManifest, stage: str, trigger: Trigger) -> bool:
-        """Return whether a module will be called for a trigger whose turn has not come yet."""
-        return id(module) in map(id, self.subscribers(stage, trigger))  # to compare manifests would take longer
-
-    def _route(self, stage: str, kinds: tuple[str, ...]) -> _Route:
+    def route(self, stage: str, kinds: tuple[str, ...]) -> Route:
+        """Return the route of the triggers that have these kinds."""
         route = self._routes.get((stage, kinds))
         if route is None:
             if len(self._routes) >= MAX_CACHED_ROUTES:
                 self._routes.clear()
             called = self._table.called_for(stage, kinds)
             modules = tuple([module for module, _ in called])
-            route = self._routes[stage, kinds] = _Route(called, modules, any(filters for _, filters in called))
+            rules = [rule for _, filters in called for one in filters for rule in (*one.every, *one.some)]
+            globs = tuple([rule for rule in rules if rule.operator == "glob"])
+            route = self._routes[stage, kinds] = Route(stage, called, modules, len(rules), globs)
         return route
+
+    def subscribers(self, route: Route, trigger: Trigger) -> Sequence[ModuleManifest]:
+        """Return the modules of a route whose filters the trigger passes."""
+        if not route.rule_count:
+            return route.modules
+        modules = self._filtered.get((route.stage, trigger))
+        if modules is None:
+            modules = self._filtered[route.stage, trigger] = [
+                module
+                for module, filters in route.called
+                if not filters or any(one.matches(trigger.document) for one in filters)
+            ]
+        return modules
 
 
 @dataclass(slots=True)
