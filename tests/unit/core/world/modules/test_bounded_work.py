@@ -16,7 +16,9 @@ from agentworld_core.world.modules.apply import ModuleTable, open_table
 from agentworld_core.world.modules.documents import kind_matches
 from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
 from agentworld_core.world.modules.patterns import glob_matches
+from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import EarlyAnswer, ModuleCall
+from agentworld_core.world.state import ObjectRecord
 from tests.unit.core.world.agents import WORLD, check_admission
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, encoded
 from tests.work import count_lines
@@ -179,3 +181,20 @@ def test_the_advice_for_an_unknown_kind_does_not_list_all_patterns():
 
     assert "k0.nf" in advice_with(1)
     assert len(advice_with(16)) == len(advice_with(12))
+
+
+# Host calls
+
+
+@pytest.mark.usefixtures("with_and_without_native")
+def test_an_object_that_the_block_has_changed_is_encoded_once_however_often_it_is_read():
+    draft = create_world().draft()
+    reader = Reader(draft)
+    for version in (1, 2):
+        record = ObjectRecord("ada", version, [{}] * 1000)
+        draft.put(record, "lamp")
+        first = reader.read(b"object/lamp")
+        assert first == record.encode()
+        assert reader.read(b"object/lamp") is first
+    draft.remove(ObjectRecord, "lamp")
+    assert reader.read(b"object/lamp") is None
