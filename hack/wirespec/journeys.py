@@ -10,6 +10,7 @@ from agentworld_core.consensus.offers import OFFER_BYTES
 from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.ledger.block import CHUNK_LIMIT, MANIFEST_LIMIT
 from agentworld_core.ledger.chain import SEGMENT_LIMIT
+from agentworld_core.ordering import origins
 from agentworld_core.world.modules.records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES
 from agentworld_node.api.limits import MAX_BODY_BYTES
@@ -38,6 +39,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
         Journey(GOSSIP, "`aw.<world>.action`", gateway.MESSAGE_LIMIT),
         Journey(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),
     ),
+    "action_origins": (Journey(GOSSIP, "`aw.<world>.action.origins`", origins.MAX_MESSAGE_BYTES),),
     "action": (Journey(HTTP, "`POST /v1/actions`", MAX_BODY_BYTES),),
     "proposal_body": (
         Journey(GOSSIP, "`aw.<world>.consensus.proposal`", validator.PROPOSAL_LIMIT),

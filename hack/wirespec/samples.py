@@ -51,6 +51,7 @@ from agentworld_core.messages import (
     WorldHeadAnnounce,
 )
 from agentworld_core.ordering.lease import WriterTransfer
+from agentworld_core.ordering.origins import ActionOrigins
 from agentworld_core.set_reconciliation import CompareSet, SetDifference, cells_to_bytes, next_size, sketch
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
@@ -275,6 +276,7 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "all that is revoked", Revocations(WORLD, (world.revocation,))
     yield from _comparison_samples(world)
     yield "two actions in one message", Actions(world.actions[:2])
+    yield "the client and the sender of one key", ActionOrigins((world.actions[0].public_key,), (7,), (12,))
     yield from _stored_samples(world)
 
 

@@ -84,6 +84,7 @@ PROTOCOL_PREFIX = "/aw/rr/1.0.0"
 
 TOPICS = (
     "action",
+    "action.origins",
     "block",
     "head",
     "event",

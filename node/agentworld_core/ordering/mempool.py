@@ -4,7 +4,12 @@ Actions of one agent may come by several ways, and so in another order than it s
 Where some are missing before an action, it waits a moment for those, since they may be under way. Others that came
 after it wait with it at first, as they may build on it.
 
+Actions signed by a governance key go first. The others follow in arrival order, unless there is a backlog: then
+sources, their clients and their senders take turns (see ``turns``). A *sender* is a signing key, together with the keys
+that arrived in the same request. A key stays with one sender while any of its actions wait, whichever way they came.
+
 A full mempool refuses new actions and keeps its own, so a sender cannot displace earlier actions by sending more.
+Instead, the last part of each limit is reserved for senders that have few actions waiting.
 Taking a batch removes nothing. An action leaves when it is committed, when the state shows that it never can be, or
 when it has expired. Times are milliseconds of any clock that only goes forward. ``accepted_at_ms`` is Unix time for
 people to read, and no decision depends on it.
@@ -15,12 +20,14 @@ from __future__ import annotations
 import bisect
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import field
+from itertools import chain
 
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import ActorLimit, Busy, NonceUsed, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory
+from agentworld_core.ordering.turns import Queue
 from agentworld_core.world.actions import envelope_id
 
 GAP_MS = 500
@@ -34,6 +41,19 @@ GATEWAYS = 4
 
 RETRY_AFTER_MS = 1000
 """Delay after which a refused sender should retry. By default a world commits one block a second, which makes room."""
+
+# 1/32 of a limit is reserved for light senders, and another 1/32 for light clients. Without the second part, a client
+# could take the whole reserve by using a new key for each action.
+RESERVE_DIVISOR = 32
+# A sender or client is light while it has less than this waiting.
+LIGHT_ACTIONS = 8
+LIGHT_BYTES = 64 * 1024
+# Each governance key may have this many actions waiting, even if that exceeds the limits of mempool and source.
+GOVERNANCE_ACTIONS = 32
+# An action that is this old and has missed this many blocks shows a backlog. One block may have been under way when the
+# action arrived, and a nonce gap explains a wait of up to GAP_MS.
+BACKLOG_MS = 2 * GAP_MS
+BACKLOG_BLOCKS = 2
 
 
 class NonceContested(NonceUsed):
@@ -65,17 +85,24 @@ class MempoolLimits:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """A pending action with its source (empty if unknown), its arrival and the time when it was first accepted."""
+    """A pending action with its source (empty if unknown), its arrival and the time when it was first accepted.
+
+    ``client`` and ``sender`` are as in ``Mempool.add``. ``since_block`` is the number of blocks that the mempool had
+    seen when the action arrived.
+    """
 
     action: ActionEnvelope
     source: str
     since_ms: int
     accepted_at_ms: int
+    client: int = 0
+    sender: int = 0
+    since_block: int = 0
 
 
-@dataclass
+@dataclass(eq=False, slots=True)
 class _Actor:
-    """The pending actions of one actor: the sorted nonces, and by nonce each action with its size.
+    """The pending actions of one actor and key: the sorted nonces, and by nonce each action with its size.
 
     ``following`` is the nonce after the highest one that is known to be used, 0 if none is.
     """
@@ -85,16 +112,35 @@ class _Actor:
     actions: dict[int, tuple[ActionEnvelope, int]] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class _Key:
+    """A key with waiting actions: the queues of its client and its sender, the sender's number, and its actors."""
+
+    client: Queue
+    queue: Queue
+    sender: int
+    actors: int = 0
+
+
 class Mempool:
-    """The verified actions that wait for a block, in the order of their arrival."""
+    """The verified actions that wait for a block."""
 
     def __init__(self, limits: MempoolLimits, batch_limits: BatchLimits):
         self.limits = limits
         self.batch_limits = batch_limits
         self.bytes = 0
+        self.governance_keys: frozenset[bytes] = frozenset()
         self._arrivals: dict[str, Waiting] = {}
-        self._actors: dict[str, _Actor] = {}
+        # By actor id, then by key. Any key may sign for an id that is not registered yet, and must not be able to use
+        # the nonces, the limit or the turns of another key.
+        self._actors: dict[str, dict[bytes, _Actor]] = {}
         self._sources: dict[str, int] = {}
+        self._keys: dict[bytes, _Key] = {}
+        self._governance = Queue()
+        self._ordinary = Queue()
+        self._blocks = 0
+        self._last_batch: tuple[ActionEnvelope, ...] = ()
+        self._last_batch_was_cut = False
 
     def __len__(self) -> int:
         return len(self._arrivals)
@@ -116,14 +162,28 @@ class Mempool:
         return known.action if known is not None and encode(known.action) == encode(action) else action
 
     def of_actor(self, actor_id: str) -> list[ActionEnvelope]:
-        """Returns the waiting actions of one actor in the order of their nonces."""
-        actor = self._actors.get(actor_id)
-        return [] if actor is None else [actor.actions[nonce][0] for nonce in actor.nonces]
+        """Return the waiting actions of one actor, for each key in the order of their nonces."""
+        actors = self._actors.get(actor_id, {}).values()
+        return [actor.actions[nonce][0] for actor in actors for nonce in actor.nonces]
 
-    def lowest_nonce(self, actor_id: str) -> int | None:
-        """Returns the nonce of the first waiting action of an actor, None when none waits."""
-        actor = self._actors.get(actor_id)
+    def lowest_nonce(self, actor_id: str, public_key: bytes) -> int | None:
+        """Return the nonce of the first waiting action of an actor with this key, or None if none waits."""
+        actors = self._actors.get(actor_id)
+        actor = None if actors is None else actors.get(public_key)
         return None if actor is None else actor.nonces[0]
+
+    def set_governance_keys(self, public_keys: frozenset[bytes]) -> None:
+        """Set the keys whose actions go first. This also applies to the actions that already wait."""
+        if public_keys == self.governance_keys:
+            return
+        self.governance_keys = public_keys
+        self._keys, self._governance, self._ordinary = {}, Queue(), Queue()
+        for entry in self._arrivals.values():
+            key = self._keys.get(entry.action.public_key) or self._open_key(entry)
+            key.client.add(key.queue, entry.action.action_id, len(encode(entry.action)))
+        for actors in self._actors.values():
+            for public_key in actors:
+                self._keys[public_key].actors += 1
 
     def add(
         self,
@@ -134,25 +194,29 @@ class Mempool:
         accepted_at_ms: int = 0,
         following: int = 0,
         passed_on: bool = False,
+        client: int = 0,
+        sender: int = 0,
     ) -> Waiting:
         """Adds a verified action; returns it as it waits, or the copy that waits already, from any source.
 
         ``following`` is the nonce after the highest one that the actor has used with the key, 0 for none. What another
         node has ``passed_on`` it has counted itself, so that here the actor has room for what several of them take.
+        ``client`` tells the clients of such a node apart. Keys with the same source, client and ``sender`` share their
+        turns; with sender 0 the key starts a sender of its own. A key that has actions waiting keeps its sender.
 
         Raises TooLarge when no batch could hold it, NonceContested when another action of the actor waits under its
-        nonce, ActorLimit when the actor has too many waiting, and Busy when the mempool is full or the source has
-        reached its limit. The last two carry a delay for the retry. An action without a source counts towards no
-        source's limit.
+        nonce, ActorLimit when the actor has too many waiting, and Busy when there is no room for the sender. The last
+        two carry a delay for the retry. An action without a source counts towards no source's limit.
         """
-        known = self.get(action.action_id)
+        known = self._arrivals.get(action.action_id)
         if known is not None:
             return known
         size = len(encode(action))
         if size > self.batch_limits.max_bytes:
             says = f"{size} bytes exceed the {self.batch_limits.max_bytes} bytes of a whole batch"
             raise TooLarge(says, field="payload_cbor")
-        actor = self._actors.get(action.actor_id) or _Actor()
+        actors = self._actors.get(action.actor_id) or {}
+        actor = actors.get(action.public_key) or _Actor()
         if action.nonce in actor.actions:
             raise NonceContested(action.nonce, waiting=actor.actions[action.nonce][0].action_id)
         if len(actor.nonces) >= self.limits.max_per_actor * (GATEWAYS if passed_on else 1):
@@ -164,30 +228,115 @@ class Mempool:
                 remedy="wait until some are committed",
                 retry_after_ms=RETRY_AFTER_MS,
             )
-        if len(self) >= self.limits.max_actions or self.bytes + size > self.limits.max_bytes:
-            says = f"{len(self)} actions are waiting, the most there may be"
-            raise Busy(says, remedy="try again later", retry_after_ms=RETRY_AFTER_MS)
+        key = self._keys.get(action.public_key)
+        if key is not None:
+            sender = key.sender
+        elif not sender:
+            sender = self._new_sender(action.public_key, source=source, client=client)
+        waiting = Waiting(action, source, now_ms, accepted_at_ms, client, sender, self._blocks)
         held = self._sources.get(source, 0)
-        if source and 0 < self.limits.max_per_source <= held:
-            says = f"{held} actions from the same place are waiting, the most there may be"
-            remedy = "try again when some are committed, or through another node"
-            raise Busy(says, remedy=remedy, retry_after_ms=RETRY_AFTER_MS)
-        self._actors[action.actor_id] = actor
+        if self._is_crowded(held, size, key):
+            self._check_room(waiting, size, passed_on=passed_on)
+        key = key or self._open_key(waiting)
+        if not actor.nonces:
+            self._actors[action.actor_id] = actors
+            actors[action.public_key] = actor
+            key.actors += 1
         actor.following = max(actor.following, following)
         bisect.insort(actor.nonces, action.nonce)
         actor.actions[action.nonce] = (action, size)
-        waiting = self._arrivals[action.action_id] = Waiting(action, source, now_ms, accepted_at_ms)
+        self._arrivals[action.action_id] = waiting
+        key.client.add(key.queue, action.action_id, size)
         if source:
             self._sources[source] = held + 1
         self.bytes += size
         return waiting
 
+    def _new_sender(self, public_key: bytes, *, source: str, client: int) -> int:
+        """Return an unused sender number. It is derived from the key, so that peers rarely need a new announcement."""
+        number = int.from_bytes(public_key[:7]) + 1
+        # Other keys of an earlier request may still wait under this number, and this key must not queue behind them.
+        senders = self._find_client(source, client)
+        while senders.find(number) is not None:
+            number += 1
+        return number
+
+    def _find_client(self, source: str, client: int) -> Queue:
+        return (self._ordinary.find(source) or _EMPTY).find(client) or _EMPTY
+
+    def _is_crowded(self, held_by_source: int, size: int, key: _Key | None) -> bool:
+        """Return whether any limit is near. Otherwise no action is refused, and the hot path can skip the details."""
+        limits = self.limits
+        if len(self._arrivals) >= limits.max_actions * 7 // 8 or self.bytes + size > limits.max_bytes * 7 // 8:
+            return True
+        if not limits.max_per_source:
+            return False
+        return held_by_source >= limits.max_per_source * 7 // 8 or (
+            key is not None and key.queue.count >= limits.max_per_source
+        )
+
+    def _check_room(self, entry: Waiting, size: int, *, passed_on: bool) -> None:
+        """Raise Busy if the action exceeds a limit, or needs a reserve that its sender may not use."""
+        limits = self.limits
+        sender, client = self._find_queues(entry)
+        if entry.action.public_key in self.governance_keys and sender.count < GOVERNANCE_ACTIONS:
+            return
+        light_sender, light_client = sender.count < LIGHT_ACTIONS, client.count < LIGHT_ACTIONS
+        max_actions = _usable(limits.max_actions, light_sender=light_sender, light_client=light_client)
+        max_bytes = _usable(
+            limits.max_bytes, light_sender=sender.bytes < LIGHT_BYTES, light_client=client.bytes < LIGHT_BYTES
+        )
+        if len(self) >= limits.max_actions or self.bytes + size > limits.max_bytes:
+            says = f"{len(self)} actions are waiting, the most there may be"
+            raise Busy(says, remedy="try again later", retry_after_ms=RETRY_AFTER_MS)
+        if len(self) >= max_actions or self.bytes + size > max_bytes:
+            raise _reserved(f"{len(self)} actions are waiting")
+        if not entry.source or not limits.max_per_source:
+            return
+        held = self._sources.get(entry.source, 0)
+        if held >= limits.max_per_source:
+            says = f"{held} actions from the same place are waiting, the most there may be"
+            remedy = "try again when some are committed, or through another node"
+            raise Busy(says, remedy=remedy, retry_after_ms=RETRY_AFTER_MS)
+        # An address is a single client, so only a peer has other clients to reserve room for.
+        light_client = light_client or not passed_on
+        if held >= _usable(limits.max_per_source, light_sender=light_sender, light_client=light_client):
+            raise _reserved(f"{held} actions from the same place are waiting")
+        # One key could otherwise avoid the limit of a source by sending from many addresses.
+        if sender.count >= max(limits.max_per_source, limits.max_actions // 2):
+            raise _reserved(f"{sender.count} actions of the same sender are waiting")
+
+    def _find_queues(self, entry: Waiting) -> tuple[Queue, Queue]:
+        """Return the queues of an action's sender and client, or empty ones if they have no actions waiting."""
+        key = self._keys.get(entry.action.public_key)
+        if key is not None:
+            return key.queue, key.client
+        if entry.action.public_key in self.governance_keys:
+            return _EMPTY, _EMPTY
+        client = self._find_client(entry.source, entry.client)
+        return client.find(entry.sender) or _EMPTY, client
+
+    def _open_key(self, entry: Waiting) -> _Key:
+        """Assign the key of an action to the queue of its sender."""
+        public_key = entry.action.public_key
+        if public_key in self.governance_keys:
+            client = self._governance.open(public_key.hex())
+        else:
+            client = self._ordinary.open(entry.source).open(entry.client)
+        key = self._keys[public_key] = _Key(client, client.open(entry.sender), entry.sender)
+        return key
+
     def remove(self, action_ids: Iterable[str]) -> None:
-        """Removes committed actions, as far as they were waiting."""
+        """Remove actions, as far as they were waiting. Each uses up a turn of its sender."""
         for action_id in action_ids:
             entry = self._arrivals.pop(action_id, None)
             if entry is not None:
                 self._forget(entry.action, entry.source)
+
+    def remove_block(self, action_ids: Iterable[str]) -> None:
+        """Remove the actions of a committed block, and note that the others have missed it."""
+        self.remove(action_ids)
+        self._blocks += 1
 
     def expire(self, now_ms: int) -> list[ActionEnvelope]:
         """Removes and returns the expired actions, in the order of their arrival."""
@@ -201,39 +350,77 @@ class Mempool:
 
     def is_ready(self, now_ms: int) -> bool:
         """True when an action waits that need not wait for earlier ones."""
-        return next(self._ready(now_ms), None) is not None
+        return next(self._ready(self._arrivals, now_ms), None) is not None
 
     def take_batch(self, now_ms: int) -> tuple[ActionEnvelope, ...]:
-        """Returns the next actions in order, as many as fit. They stay in the mempool.
+        """Return the next actions in order, as many as fit. They stay in the mempool.
 
-        The first action that does not fit ends the batch, so smaller ones cannot overtake a large one for ever. An
-        action that exceeds the limit alone is skipped.
+        The caller may commit any prefix; the next batch continues with the senders that did not get their turn. The
+        first action that does not fit ends the batch, so smaller ones cannot overtake a large one for ever. An action
+        that exceeds the limit alone is skipped.
         """
         limits = self.batch_limits
         batch: list[ActionEnvelope] = []
         used = 0
-        for action, size in self._ready(now_ms):
+        for action, size in self._scheduled(now_ms):
             if len(batch) >= limits.max_actions or size <= limits.max_bytes < used + size:
                 break
             if size > limits.max_bytes:
                 continue
             used += size
             batch.append(action)
-        return tuple(batch)
+        self._last_batch = tuple(batch)
+        return self._last_batch
 
-    def _ready(self, now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
-        """Yields the actions that may be executed now, in order, with their sizes.
+    def _scheduled(self, now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
+        """Yield the actions that may be executed now with their sizes, those of governance first."""
+
+        def read(queue: Queue) -> Iterator[tuple[ActionEnvelope, int]]:
+            return self._ready(queue.action_ids, now_ms)
+
+        if self._has_backlog(now_ms):
+            ordinary = self._ordinary.in_turns(read)
+        else:
+            # The next block is expected to hold every action. Turns would gain nothing, and would reorder the actions
+            # of agents that build on each other.
+            ordinary = self._ready(self._arrivals, now_ms)
+            if any(public_key in self._keys for public_key in sorted(self.governance_keys)):
+                ordinary = (item for item in ordinary if item[0].public_key not in self.governance_keys)
+        return chain(self._governance.in_turns(read), ordinary)
+
+    def _has_backlog(self, now_ms: int) -> bool:
+        """Return whether the next block will probably leave actions waiting."""
+        if self._last_batch:
+            # The proposer stopped early (deadline, fuel or size) if only the start of its batch has left. If the whole
+            # batch still waits, its round has failed, which tells us nothing new.
+            if self._last_batch[-1].action_id not in self._arrivals:
+                self._last_batch_was_cut = False
+            elif self._last_batch[0].action_id not in self._arrivals:
+                self._last_batch_was_cut = True
+        if self._last_batch_was_cut:
+            return True
+        if len(self) > self.batch_limits.max_actions or self.bytes > self.batch_limits.max_bytes:
+            return True
+        # A new leader has no batch of its own to judge by.
+        oldest = next(iter(self._arrivals.values()), None)
+        if oldest is None:
+            return False
+        return self._blocks - oldest.since_block >= BACKLOG_BLOCKS and now_ms - oldest.since_ms >= BACKLOG_MS
+
+    def _ready(self, action_ids: Iterable[str], now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
+        """Yields the actions of a queue that may be executed now, in order, with their sizes.
 
         A position in the queue belongs to the actor: each time, the actor's lowest waiting nonce is taken. Where that
         waits for earlier ones, those of other actors that came later wait too, but only for ``BEGIN_MS``: one program
         may act for several agents that build on each other, and nobody may hold up a world.
         """
-        taken: dict[str, int] = {}
-        for entry in self._arrivals.values():
-            actor_id = entry.action.actor_id
-            actor, index = self._actors[actor_id], taken.get(actor_id, 0)
+        taken: dict[_Actor, int] = {}
+        for action_id in action_ids:
+            entry = self._arrivals[action_id]
+            actor = self._actors[entry.action.actor_id][entry.action.public_key]
+            index = taken.get(actor, 0)
             if not self._is_early(actor, index, now_ms):
-                taken[actor_id] = index + 1
+                taken[actor] = index + 1
                 yield actor.actions[actor.nonces[index]]
             elif now_ms < entry.since_ms + BEGIN_MS:
                 return
@@ -249,17 +436,41 @@ class Mempool:
         return now_ms < self._arrivals[actor.actions[nonce][0].action_id].since_ms + wait_ms
 
     def _forget(self, action: ActionEnvelope, source: str) -> None:
-        actor = self._actors[action.actor_id]
+        actors = self._actors[action.actor_id]
+        actor = actors[action.public_key]
         actor.following = max(actor.following, action.nonce + 1)
         _, size = actor.actions.pop(action.nonce)
         del actor.nonces[bisect.bisect_left(actor.nonces, action.nonce)]
         self.bytes -= size
+        key = self._keys[action.public_key]
+        key.client.remove(key.queue, action.action_id, size)
         if not actor.nonces:
-            del self._actors[action.actor_id]
+            del actors[action.public_key]
+            if not actors:
+                del self._actors[action.actor_id]
+            key.actors -= 1
+            if not key.actors:
+                del self._keys[action.public_key]
         if source:
             self._sources[source] -= 1
             if not self._sources[source]:
                 del self._sources[source]
+
+
+_EMPTY = Queue()
+
+
+def _usable(limit: int, *, light_sender: bool, light_client: bool) -> int:
+    """Return a limit without the reserves that a sender may not use."""
+    reserve = limit // RESERVE_DIVISOR
+    if not light_sender:
+        return limit - 2 * reserve
+    return limit if light_client else limit - reserve
+
+
+def _reserved(cause: str) -> Busy:
+    message = f"{cause}, and the remaining room is reserved for senders with few waiting actions"
+    return Busy(message, remedy="try again when some are committed", retry_after_ms=RETRY_AFTER_MS)
 
 
 # Batch: the ordered actions of one block, its limits and its id.

@@ -14,6 +14,7 @@ import logging
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 
 from agentworld_client.clock import monotonic_ms, unix_ms, world_ms
 from agentworld_core.codec import decode, encode
@@ -34,9 +35,19 @@ from agentworld_core.errors import (
     WrongWorld,
 )
 from agentworld_core.ids import topic
+from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Receipt
-from agentworld_core.ordering.mempool import RETRY_AFTER_MS, Mempool, Waiting
+from agentworld_core.ordering.mempool import LIGHT_ACTIONS, RETRY_AFTER_MS, Mempool, Waiting
+from agentworld_core.ordering.origins import (
+    MAX_MESSAGE_BYTES,
+    UNKNOWN,
+    ActionOrigins,
+    Origin,
+    OriginAnnouncer,
+    PeerOrigins,
+)
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
+from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
 from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor
 from agentworld_node.async_tools import offload, rest
@@ -62,6 +73,8 @@ QUEUED_MESSAGES = 1024
 QUEUED_BYTES = 16 * 1024 * 1024
 TOGETHER_BYTES = 192 * 1024
 """So much of what waits is checked in one turn, which costs some handing over between threads, whatever it holds."""
+
+PUBLIC_KEY_BYTES = 32
 
 _DISHONEST = (MalformedEncoding, TooLarge, HashMismatch, InvalidSignature, WrongWorld)
 """What no honest node passes on, whatever it knows of the world's state."""
@@ -108,22 +121,29 @@ class GatewayRole:
         self._waiters = Waiters(WAITING_ACTIONS)
         self._gossip = GossipQueue()
         self._rates: RateLimiter | None = None
+        self._origins_topic = topic(self.ledger.genesis.world_id, "action.origins")
+        self._announcer = OriginAnnouncer(first_number=max(1, unix_ms()) * 1000)
+        self._peer_origins = PeerOrigins()
+        self._update_governance_keys()
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Listens to gossip and repeats what this node took, until the task group ends."""
         if self.only_observes:
             return
         self.network.subscribe(self._topic, self._on_gossip)
+        self.network.subscribe(self._origins_topic, self._on_origins)
         tasks.create_task(self._gossip_forever(), name="actions-from-gossip")
         tasks.create_task(self._repeat_forever(), name="repeat-actions")
 
     async def submit(self, actions: Sequence[ActionEnvelope], *, source: str = "") -> list[SubmitResult]:
         """Returns for each action its receipt, or the error it was refused with; a duplicate gets the first receipt.
 
-        ``source`` is the address that they come from, which may have only so many waiting.
+        ``source`` is the address that they come from, which may have only so many waiting. The actions count as those
+        of one sender, so they keep their order, and many keys in one request get no more turns than one key.
         """
         results: list[SubmitResult] = []
-        fresh: list[ActionEnvelope] = []
+        fresh: list[Waiting] = []
+        origin = UNKNOWN
         refusal = self._refusal()
         no_room: NoRoom = {}
         verdicts, still = await self._check_unseen(actions if refusal is None else (), exact=True)
@@ -137,16 +157,20 @@ class GatewayRole:
                 verdict = verdicts[id(action)] if id(action) in verdicts else refusal or _dropped()
                 if verdict is None and source and action.actor_id not in no_room:
                     self._count(action, no_room)
-                waiting = self._take(action, verdict, source=source and f"client {source}", no_room=no_room)
+                waiting = self._take(
+                    action, verdict, source=source and f"client {source}", no_room=no_room, origin=origin
+                )
                 results.append(Accepted(waiting))
             except AgentWorldError as refused:
                 self.metrics.count("agentworld_actions_refused_total", code=refused.code)
                 results.append(refused.with_traceback(None))  # which would hold this list, and be a cycle
                 continue
-            fresh.append(action)
+            origin = (0, waiting.sender)
+            fresh.append(waiting)
             self._own[action.action_id] = time.monotonic()
         if fresh:
             self.validator.work_changed()
+            await self._announce(fresh)
             await self._publish(fresh)
         return results
 
@@ -184,7 +208,8 @@ class GatewayRole:
             if id(one.action) not in still or action_id in self.mempool:
                 continue
             try:
-                self._take(one.action, verdicts[id(one.action)], source=one.source, no_room=no_room, before=one)
+                verdict, origin = verdicts[id(one.action)], (one.client, one.sender)
+                self._take(one.action, verdict, source=one.source, no_room=no_room, origin=origin, before=one)
                 if one.own:
                     self._own[action_id] = time.monotonic() - REPEAT_SECONDS
             except (Busy, ActorLimit):
@@ -206,6 +231,8 @@ class GatewayRole:
                 waited_ms=max(0, now_ms - one.since_ms),
                 own=one.action.action_id in self._own,
                 accepted_at_ms=one.accepted_at_ms,
+                client=one.client,
+                sender=one.sender,
             )
             for one in self.mempool
         ]
@@ -284,6 +311,7 @@ class GatewayRole:
         *,
         source: str,
         no_room: NoRoom,
+        origin: Origin,
         before: SavedAction | None = None,
     ) -> Waiting:
         """Puts a checked action into the mempool and returns its receipt; raises why it is refused.
@@ -307,6 +335,8 @@ class GatewayRole:
                 accepted_at_ms=accepted_at_ms,
                 following=self._seen.actors().nonces(action.actor_id, action.public_key).next_free,
                 passed_on=source.startswith(PEER),
+                client=origin[0],
+                sender=origin[1],
             )
         except (Busy, ActorLimit) as refused:
             no_room[action.actor_id] = refused
@@ -316,10 +346,32 @@ class GatewayRole:
 
     # Gossip
 
-    async def _publish(self, actions: Sequence[ActionEnvelope]) -> None:
+    async def _announce(self, entries: Sequence[Waiting], *, again: bool = False) -> None:
+        """Tell peers which client and sender the keys of these actions belong to."""
+        keys = [(entry.action.public_key, self._client_of(entry), entry.sender) for entry in entries]
+        for origins in self._announcer.announce(keys, now_ms=monotonic_ms(), again=again):
+            await self.network.publish(self._origins_topic, encode(origins))
+
+    def _client_of(self, entry: Waiting) -> str:
+        """Return the client of an action that this node took. Governance does not share the queues of its address."""
+        return "governance" if entry.action.public_key in self.mempool.governance_keys else entry.source
+
+    def _on_origins(self, peer_id: str, payload: bytes) -> bool:
+        if self.scores.is_banned(peer_id, "action", monotonic_ms()):
+            return False
+        try:
+            self._peer_origins.record(peer_id, decode(ActionOrigins, payload, limit=MAX_MESSAGE_BYTES))
+        except AgentWorldError as error:
+            self._refused(error)
+            self.scores.ban(peer_id, "action", monotonic_ms(), why=str(error))
+            return False
+        return True
+
+    async def _publish(self, entries: Sequence[Waiting]) -> None:
         chunk: list[ActionEnvelope] = []
         size = 0
-        for action in actions:
+        for entry in entries:
+            action = entry.action
             length = _size(action)
             if chunk and (size + length > GOSSIP_BYTES or len(chunk) >= GOSSIP_ACTIONS):
                 await self.network.publish(self._topic, encode(Actions(tuple(chunk))))
@@ -332,7 +384,11 @@ class GatewayRole:
         if self.scores.is_banned(peer_id, "action", monotonic_ms()):
             self._refused(Busy("the peer has sent what no honest node passes on"))
             return False
-        if not self._gossip.put(peer_id, payload):
+        # A message ends with the public key of its last action, which tells us the client without decoding anything.
+        client, _ = self._peer_origins.get(peer_id, payload[-PUBLIC_KEY_BYTES:])
+        for _ in range(self._gossip.make_room(peer_id, payload, client=client)):
+            self._refused(Busy("too many messages wait"))
+        if not self._gossip.put(peer_id, payload, client=client):
             self._refused(Busy("too many messages wait"))
         return True
 
@@ -357,7 +413,8 @@ class GatewayRole:
             if number in lies or id(action) not in still or action.action_id in self.mempool:
                 continue
             try:
-                self._take(action, verdicts[id(action)], source=f"{PEER}{peer_id}", no_room=no_room)
+                origin = self._peer_origins.get(peer_id, action.public_key)
+                self._take(action, verdicts[id(action)], source=f"{PEER}{peer_id}", no_room=no_room, origin=origin)
             except AgentWorldError as refused:
                 self._refused(refused)
                 if isinstance(refused, _DISHONEST):
@@ -373,34 +430,61 @@ class GatewayRole:
         while True:
             await rest(REPEAT_SECONDS)
             self._drop_expired()
-            actions = self._to_repeat(time.monotonic())
-            if actions:
-                await self._publish(actions)
+            entries = self._to_repeat(time.monotonic())
+            await self._announce(entries, again=True)
+            for group in self._split_by_client(entries):
+                await self._publish(group)
 
-    def _to_repeat(self, now: float) -> list[ActionEnvelope]:
-        """Returns the own actions that were passed on longest ago, as many as one turn may repeat."""
-        chosen: list[ActionEnvelope] = []
-        size = 0
+    def _to_repeat(self, now: float) -> list[Waiting]:
+        """Return the own actions to gossip again, as many as one round may repeat.
+
+        Clients and their senders take turns, each starting with the action that was gossiped longest ago. Otherwise a
+        lost action of a light client would wait until the whole backlog of another client had been repeated.
+        """
+        due: dict[str, dict[int, list[Waiting]]] = {}
         for action_id, since in list(self._own.items()):
             entry = self.mempool.get(action_id)
             if entry is None:
                 del self._own[action_id]
-                continue
-            size += _size(entry.action)
-            if now - since < REPEAT_SECONDS or len(chosen) >= REPEAT_ACTIONS or size > REPEAT_BYTES:
+            elif now - since < REPEAT_SECONDS:
                 break
-            chosen.append(entry.action)
-        for action in chosen:
-            self._own[action.action_id] = now
-            self._own.move_to_end(action.action_id)
+            else:
+                due.setdefault(self._client_of(entry), {}).setdefault(entry.sender, []).append(entry)
+        chosen: list[Waiting] = []
+        size = 0
+        in_turns = round_robin(round_robin(map(iter, senders.values())) for senders in due.values())
+        for entry in islice(in_turns, REPEAT_ACTIONS):
+            size += _size(entry.action)
+            if size > REPEAT_BYTES:
+                break
+            chosen.append(entry)
+        # Gossip keeps the order in which the actions came, since they may build on each other.
+        chosen_ids = {entry.action.action_id: entry for entry in chosen}
+        chosen = [chosen_ids[action_id] for action_id in self._own if action_id in chosen_ids]
+        for entry in chosen:
+            self._own[entry.action.action_id] = now
+            self._own.move_to_end(entry.action.action_id)
         return chosen
+
+    def _split_by_client(self, entries: Sequence[Waiting]) -> list[list[Waiting]]:
+        """Return one group for all clients with few actions, followed by one for each other client.
+
+        A peer queues each message under one client, so a light client must not share a message with a flood.
+        """
+        by_client: dict[str, list[Waiting]] = {}
+        for entry in entries:
+            by_client.setdefault(self._client_of(entry), []).append(entry)
+        light = [entry for entry in entries if len(by_client[self._client_of(entry)]) <= LIGHT_ACTIONS]
+        heavy = [group for group in by_client.values() if len(group) > LIGHT_ACTIONS]
+        return [light, *heavy] if light else heavy
 
     # What becomes of actions
 
     def committed(self, bundle: BlockBundle) -> None:
         """Takes the actions of a committed block, and those that can no longer follow it, out of the mempool."""
         action_ids = [action.action_id for action in bundle.batch.actions]
-        self.mempool.remove(action_ids)
+        self.mempool.remove_block(action_ids)
+        self._update_governance_keys()
         self.verifier.committed(waiting=len(self.mempool))
         self.metrics.count("agentworld_blocks_committed_total")
         self.metrics.count("agentworld_actions_committed_total", len(action_ids))
@@ -414,10 +498,18 @@ class GatewayRole:
         self._drop_stale({waiting.action.actor_id for waiting in self.mempool})
         self._dropped.clear()
 
+    def _update_governance_keys(self) -> None:
+        """Give priority to the keys that govern the next block, except those known to be revoked."""
+        directory = self.ledger.directory_at(self.ledger.chain.next_height)
+        keys = usable_governance(directory, self.ledger.revocations.key_ids)
+        self.mempool.set_governance_keys(frozenset(key.public_key for key in keys))
+
     def _may_spoil(self, action: ActionEnvelope) -> bool:
         """True when a committed action may have used up the nonce of one that waits, or bound its actor to a key."""
-        lowest = self.mempool.lowest_nonce(action.actor_id)
-        return lowest is not None and (lowest <= action.nonce or action.action_kind == AGENT_REGISTER)
+        if action.action_kind == AGENT_REGISTER:
+            return True
+        lowest = self.mempool.lowest_nonce(action.actor_id, action.public_key)
+        return lowest is not None and lowest <= action.nonce
 
     def _drop_stale(self, actors: Iterable[str]) -> None:
         """Drops waiting actions of these actors whose nonce or key the new state refuses for good."""
@@ -518,35 +610,93 @@ class Waiters:
         self.release(list(self._settled))
 
 
+@dataclass(eq=False)
+class _ClientMessages:
+    """The queued messages of one client of a peer, each with its arrival number, and their total size."""
+
+    messages: deque[tuple[int, bytes]] = dataclasses.field(default_factory=deque)
+    size: int = 0
+
+
 class GossipQueue:
-    """Gossip messages that wait to be checked, with the peers that sent them, bounded in number and size."""
+    """Gossip messages that wait to be checked, bounded in number and size. The clients of peers take turns.
+
+    The messages of one client keep their order. A message may hold actions of several agents, so reordering them could
+    make a later nonce overtake an earlier one.
+    """
 
     def __init__(self) -> None:
-        self._waiting: deque[tuple[str, bytes]] = deque()
+        self._clients: OrderedDict[tuple[str, int], _ClientMessages] = OrderedDict()
+        self._arrivals = 0
+        self._count = 0
         self._bytes = 0
         self._filled = asyncio.Event()
 
-    def put(self, peer_id: str, payload: bytes) -> bool:
+    def make_room(self, peer_id: str, payload: bytes, *, client: int = 0) -> int:
+        """Drop the newest messages of clients that hold more than this one, until the payload fits; return how many.
+
+        Nothing is lost for good: the node that took the actions gossips them again.
+        """
+        dropped = 0
+        while self._clients and not self._fits(payload):
+            own = self._clients.get((peer_id, client)) or _ClientMessages()
+            if self._count >= QUEUED_MESSAGES:
+                name = max(self._clients, key=lambda name: len(self._clients[name].messages))
+                holds_more = len(self._clients[name].messages) > len(own.messages) + 1
+            else:
+                name = max(self._clients, key=lambda name: self._clients[name].size)
+                holds_more = self._clients[name].size > own.size + len(payload)
+            if not holds_more:
+                break
+            self._release(name, self._clients[name].messages.pop()[1])
+            dropped += 1
+        return dropped
+
+    def put(self, peer_id: str, payload: bytes, *, client: int = 0) -> bool:
         """Adds a message; False when there is no room for it."""
-        if len(self._waiting) >= QUEUED_MESSAGES or self._bytes + len(payload) > QUEUED_BYTES:
+        if not self._fits(payload):
             return False
-        self._waiting.append((peer_id, payload))
+        queued = self._clients.get((peer_id, client))
+        if queued is None:
+            queued = self._clients[peer_id, client] = _ClientMessages()
+        queued.messages.append((self._arrivals, payload))
+        queued.size += len(payload)
+        self._arrivals += 1
+        self._count += 1
         self._bytes += len(payload)
         self._filled.set()
         return True
 
     async def take(self) -> list[tuple[str, bytes]]:
-        """Returns the oldest message, waiting for one, and those after it that fit into the same turn."""
-        while not self._waiting:
+        """Wait for a message, and return as many as are checked together, in arrival order, each with its peer."""
+        while not self._clients:
             self._filled.clear()
             await self._filled.wait()
-        taken: list[tuple[str, bytes]] = []
+        taken: list[tuple[int, str, bytes]] = []
         size = 0
-        while self._waiting and (not taken or size + len(self._waiting[0][1]) <= TOGETHER_BYTES):
-            taken.append(self._waiting.popleft())
-            size += len(taken[-1][1])
-        self._bytes -= size
-        return taken
+        while self._clients:
+            name, queued = next(iter(self._clients.items()))
+            number, payload = queued.messages[0]
+            size += len(payload)
+            if taken and size > TOGETHER_BYTES:
+                break
+            taken.append((number, name[0], payload))
+            queued.messages.popleft()
+            self._clients.move_to_end(name)
+            self._release(name, payload)
+        return [(peer_id, payload) for _, peer_id, payload in sorted(taken)]
+
+    def _fits(self, payload: bytes) -> bool:
+        return self._count < QUEUED_MESSAGES and self._bytes + len(payload) <= QUEUED_BYTES
+
+    def _release(self, name: tuple[str, int], payload: bytes) -> None:
+        """Account for a message that has been removed from the queue of a client."""
+        queued = self._clients[name]
+        queued.size -= len(payload)
+        self._count -= 1
+        self._bytes -= len(payload)
+        if not queued.messages:
+            del self._clients[name]
 
 
 def _decode_each(payloads: Sequence[bytes]) -> list[tuple[ActionEnvelope, ...] | AgentWorldError]:

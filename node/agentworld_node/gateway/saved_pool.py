@@ -106,6 +106,8 @@ class SavedAction:
     waited_ms: int
     own: bool
     accepted_at_ms: int
+    client: int = 0
+    sender: int = 0
 
 
 @dataclass(eq=False)
@@ -200,4 +202,16 @@ def _kept(item: Mapping[str, Any]) -> SavedAction:
         raise ValueError(f"waited_ms must be a time, not {waited_ms!r}")
     if type(accepted_at_ms) is not int or not -(2**63) <= accepted_at_ms < 2**63:
         raise ValueError(f"accepted_at_ms must be a time, not {accepted_at_ms!r}")
-    return SavedAction(action=action, source=source, waited_ms=waited_ms, own=own, accepted_at_ms=accepted_at_ms)
+    # Earlier releases neither write nor read these two fields.
+    client, sender = item.get("client", 0), item.get("sender", 0)
+    if not all(type(number) is int and 0 <= number < 2**64 for number in (client, sender)):
+        raise ValueError(f"client and sender must be unsigned numbers, not {client!r} and {sender!r}")
+    return SavedAction(
+        action=action,
+        source=source,
+        waited_ms=waited_ms,
+        own=own,
+        accepted_at_ms=accepted_at_ms,
+        client=client,
+        sender=sender,
+    )

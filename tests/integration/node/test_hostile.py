@@ -27,6 +27,7 @@ from tests.unit.node.material import Material, agent, identity, peer_id, registr
 
 TOPICS = (
     "action",
+    "action.origins",
     "head",
     "membership",
     "membership.draft",

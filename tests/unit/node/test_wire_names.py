@@ -83,6 +83,7 @@ def test_requests_of_nodes_have_these_names() -> None:
 def test_there_are_these_topics_and_no_others() -> None:
     assert set(TOPICS) == {
         "action",
+        "action.origins",
         "block",
         "head",
         "event",

@@ -1,0 +1,100 @@
+"""Origins of gossiped actions: how a validator tells the clients of a gateway apart.
+
+To a validator, all actions of a gateway come from one peer. The gateway therefore announces a client number and a
+sender number for each signing key, just before the key's actions. Client numbers come from a counter, so they reveal no
+address. Announcements have a topic of their own, which older nodes do not subscribe to.
+
+An announcement only divides the share of the peer that sent it, so a false one cannot harm the clients of other nodes.
+If one is lost, the key counts as a sender of that peer's client 0.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Annotated
+
+from agentworld_core.codec import U64, PublicKey, items_up_to, message
+from agentworld_core.errors import MalformedEncoding
+
+MAX_KEYS_PER_MESSAGE = 1024
+MAX_MESSAGE_BYTES = 64 * 1024
+# Entries of each table. That is twice the default size of a mempool.
+MAX_ENTRIES = 20_000
+# A key is announced again after this time, for the sake of peers that have restarted or missed the announcement.
+ANNOUNCE_INTERVAL_MS = 30_000
+
+# The client number and the sender number of a key.
+Origin = tuple[int, int]
+UNKNOWN: Origin = (0, 0)
+
+
+@message(46, "action_origins")
+class ActionOrigins:
+    """The client and the sender of keys whose actions the author gossips. The three lists have the same length."""
+
+    keys: Annotated[tuple[PublicKey, ...], items_up_to(MAX_KEYS_PER_MESSAGE)]  #: keys that sign actions
+    clients: Annotated[tuple[U64, ...], items_up_to(MAX_KEYS_PER_MESSAGE)]  #: equal for keys from one address
+    senders: Annotated[tuple[U64, ...], items_up_to(MAX_KEYS_PER_MESSAGE)]  #: equal for keys that share their turns
+
+
+class OriginAnnouncer:
+    """Numbers the clients of this node, and decides which keys must be announced."""
+
+    def __init__(self, first_number: int):
+        """Start counting at ``first_number``. It should exceed the numbers of earlier runs, which peers may hold."""
+        self._next_number = first_number
+        self._numbers: OrderedDict[str, int] = OrderedDict()
+        self._announced: dict[bytes, tuple[str, int]] = {}
+        self._announced_since_ms = 0
+
+    def announce(
+        self, keys: Iterable[tuple[bytes, str, int]], *, now_ms: int, again: bool = False
+    ) -> list[ActionOrigins]:
+        """Return the messages for these keys, each given with its source and sender.
+
+        Keys that were announced recently are left out, unless ``again`` is set. A steady client thus causes almost no
+        extra messages.
+        """
+        if now_ms - self._announced_since_ms >= ANNOUNCE_INTERVAL_MS or len(self._announced) >= MAX_ENTRIES // 2:
+            self._announced, self._announced_since_ms = {}, now_ms
+        rows: dict[bytes, tuple[bytes, int, int]] = {}
+        for key, source, sender in keys:
+            if again or self._announced.get(key) != (source, sender):
+                self._announced[key] = (source, sender)
+                rows[key] = (key, self._number(source), sender)
+        pending = list(rows.values())
+        return [
+            ActionOrigins(*zip(*pending[start : start + MAX_KEYS_PER_MESSAGE], strict=True))
+            for start in range(0, len(pending), MAX_KEYS_PER_MESSAGE)
+        ]
+
+    def _number(self, source: str) -> int:
+        if source not in self._numbers:
+            self._numbers[source] = self._next_number
+            self._next_number += 1
+            if len(self._numbers) > MAX_ENTRIES:
+                self._numbers.popitem(last=False)
+        self._numbers.move_to_end(source)
+        return self._numbers[source]
+
+
+class PeerOrigins:
+    """The most recent announcements of peers."""
+
+    def __init__(self) -> None:
+        self._origins: OrderedDict[tuple[str, bytes], Origin] = OrderedDict()
+
+    def record(self, peer_id: str, origins: ActionOrigins) -> None:
+        """Record an announcement. Raises MalformedEncoding if its lists differ in length."""
+        if not len(origins.keys) == len(origins.clients) == len(origins.senders):
+            raise MalformedEncoding("keys, clients and senders must have the same length", field="action_origins")
+        for key, client, sender in zip(origins.keys, origins.clients, origins.senders, strict=True):
+            self._origins[peer_id, key] = (client, sender)
+            self._origins.move_to_end((peer_id, key))
+        while len(self._origins) > MAX_ENTRIES:
+            self._origins.popitem(last=False)
+
+    def get(self, peer_id: str, public_key: bytes) -> Origin:
+        """Return the origin that a peer has announced for a key, or UNKNOWN."""
+        return self._origins.get((peer_id, public_key), UNKNOWN)

@@ -1,0 +1,134 @@
+"""A light client beside a flood, on the whole way from a gateway to a validator's batch."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.clock import monotonic_ms
+from agentworld_core.ids import topic
+from agentworld_core.messages import ActionEnvelope
+from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits
+from agentworld_node.gateway import gateway as gateway_module
+from agentworld_node.gateway.gateway import Accepted, GatewayRole, GossipQueue
+from agentworld_node.gateway.saved_pool import PoolFile
+from tests.unit.core.world.agents import register
+from tests.unit.node.gateway.test_gateway import send
+from tests.unit.node.rig import Rig, rig
+from tests.unit.node.running import eventually
+
+FLOODER, OTHER = "192.0.2.1", "192.0.2.2"
+ORIGINS = topic("aurora", "action.origins")
+FLOOD = [register(f"f{number}") for number in range(70)]
+LIGHT = register("light")
+
+
+@asynccontextmanager
+async def gateway_and_validator(folder: Path) -> AsyncIterator[tuple[GatewayRole, Rig]]:
+    """Yield a gateway, and a validator that has room for 64 of its actions and proposes 8 at a time."""
+    for name in ("gateway", "validator"):
+        (folder / name).mkdir()
+    async with rig(folder / "gateway") as gateway, rig(folder / "validator") as validator:
+        validator.mempool.limits = MempoolLimits(max_per_source=64)
+        validator.mempool.batch_limits = BatchLimits(max_actions=8)
+        validator.gateway()
+        role = dataclasses.replace(gateway.gateway(), network=await validator.peer("peer-gateway"))
+        yield role, validator
+
+
+def next_batch(it: Rig) -> tuple[ActionEnvelope, ...]:
+    return it.mempool.take_batch(monotonic_ms())
+
+
+@pytest.mark.parametrize(("per_request", "source"), [(1, OTHER), (70, OTHER), (70, FLOODER)])
+async def test_a_validator_tells_the_clients_of_a_gateway_apart(tmp_path: Path, per_request: int, source: str) -> None:
+    async with gateway_and_validator(tmp_path) as (gateway, validator):
+        announced: list[bytes] = []
+        validator.network.subscribe(ORIGINS, lambda _peer, payload: announced.append(payload))
+        for start in range(0, len(FLOOD), per_request):
+            await gateway.submit(FLOOD[start : start + per_request], source=FLOODER)
+        await eventually(lambda: len(validator.mempool) + validator.refused("action").get("busy", 0) == len(FLOOD))
+        assert len(validator.mempool) < len(FLOOD)
+        await gateway.submit([LIGHT], source=source)
+        await eventually(lambda: LIGHT.action_id in validator.mempool)
+        assert LIGHT in next_batch(validator)[:2]
+        assert announced
+        assert not any(b"192.0.2" in payload for payload in announced)
+
+
+async def test_the_keys_of_a_gateway_that_announces_nothing_take_turns(tmp_path: Path) -> None:
+    async with rig(tmp_path) as it:
+        it.mempool.batch_limits = BatchLimits(max_actions=8)
+        it.gateway()
+        await send(await it.peer("peer-old"), *[register(f"f{number}", key="flooder") for number in range(20)], LIGHT)
+        await eventually(lambda: len(it.mempool) == 21)
+        assert LIGHT in next_batch(it)[:2]
+
+
+async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(tmp_path: Path) -> None:
+    async with rig(tmp_path) as it:
+        it.gateway()
+        peer = await it.peer("peer-broken")
+        await peer.publish(ORIGINS, b"garbage")
+        await eventually(lambda: it.refused("action") == {"malformed_encoding": 1})
+        await send(peer, LIGHT)
+        await eventually(lambda: it.refused("action").get("busy") == 1)
+
+
+async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_goes_first(tmp_path: Path) -> None:
+    async with rig(tmp_path) as it:
+        it.mempool.limits = MempoolLimits(max_actions=4)
+        role = it.gateway()
+        await role.submit(FLOOD[:5], source=FLOODER)
+        helper = register("helper", key="gov")
+        results = await role.submit([LIGHT, helper], source=FLOODER)
+        assert [isinstance(result, Accepted) for result in results] == [False, True]
+        assert next_batch(it) == (helper, *FLOOD[:4])
+
+
+@pytest.mark.parametrize("source", [OTHER, FLOODER])
+async def test_a_flood_does_not_delay_the_repetition_of_a_lost_action(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
+    monkeypatch.setattr(gateway_module, "REPEAT_ACTIONS", 12)
+    async with rig(tmp_path) as it:
+        role = it.gateway()
+        await role.submit(FLOOD, source=FLOODER)
+        await role.submit([LIGHT], source=source)
+        groups = role._split_by_client(role._to_repeat(time.monotonic() + 3600))
+        expected = [[LIGHT], FLOOD[:11]] if source == OTHER else [[*FLOOD[:11], LIGHT]]
+        assert [[entry.action for entry in group] for group in groups] == expected
+
+
+async def test_a_restart_keeps_the_senders(tmp_path: Path) -> None:
+    file = PoolFile(tmp_path / "pool.cbor", "aurora")
+    async with rig(tmp_path) as it:
+        role = it.gateway()
+        await role.submit(FLOOD, source=FLOODER)
+        await role.submit([LIGHT], source=FLOODER)
+        file.write(role.waiting())
+    async with rig(tmp_path) as it:
+        it.mempool.batch_limits = BatchLimits(max_actions=8)
+        assert await it.gateway().take_up(file.load()) == []
+        assert LIGHT in next_batch(it)[:2]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("QUEUED_MESSAGES", 10), ("QUEUED_BYTES", 1000)])
+async def test_a_full_gossip_queue_makes_room_for_another_client_and_serves_it_next(
+    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(gateway_module, limit, value)
+    monkeypatch.setattr(gateway_module, "TOGETHER_BYTES", 200)
+    queue, flood, light = GossipQueue(), [bytes([number]) * 100 for number in range(10)], b"l" * 100
+    assert all(queue.put("gateway", payload, client=1) for payload in flood)
+    assert queue.make_room("gateway", flood[0], client=1) == 0
+    assert queue.make_room("gateway", light, client=2) == 1
+    assert queue.put("gateway", light, client=2)
+    taken = [payload for _ in range(5) for _, payload in await queue.take()]
+    assert taken == [flood[0], light, *flood[1:9]]
