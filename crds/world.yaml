@@ -251,11 +251,11 @@ spec:
                   rules:
                     description: Number of the rules that say what becomes of an action; the newest when absent. Nodes with
                       an older image (image) may know only 1, or 2 for a world that begins with a state, and otherwise end
-                      with newer_format. Fixed by the genesis, 3 in a new world.
+                      with newer_format. Fixed by the genesis, 4 in a new world.
                     type: integer
                     format: int32
                     minimum: 1
-                    maximum: 3
+                    maximum: 4
                   parameters:
                     description: Unused. Parameters of the kernel and the modules, by name; integers or text.
                     type: object
@@ -3756,7 +3756,7 @@ spec:
                     type: integer
                     format: int32
                     minimum: 3
-                    maximum: 3
+                    maximum: 4
                 x-kubernetes-validations:
                 - rule: 'self.threshold <= (has(self.keys) && size(self.keys) > 0 ? size(self.keys) : 1)'
                   message: 'threshold exceeds the number of governance keys: nothing could ever be signed'
