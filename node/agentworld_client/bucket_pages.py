@@ -4,6 +4,7 @@
 
     ab/abcd…                              every blob, named after its content id, also of other worlds of this name
     GENESIS/blocks/000000000001           the blocks from this height on, 256 at most
+    GENESIS/verified/000000000001         a copy of a full page whose blocks a node has read back before pruning them
     GENESIS/directories/000002            each directory that governance has signed
     GENESIS/revocations/KEY
     GENESIS/keys/TIME-DIGEST.age          the keys of the world, encrypted for spec.backup.recipients
@@ -14,6 +15,7 @@ GENESIS is the hash of the genesis.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -49,6 +51,16 @@ def first_on_page(height: int) -> int:
 def page_name(genesis_hash: str, height: int) -> str:
     """Returns the name of the page with a height."""
     return f"{genesis_hash}/blocks/{first_on_page(height):012d}"
+
+
+def verified_page_name(genesis_hash: str, height: int) -> str:
+    """Return the name of the verified copy of the page with a height."""
+    return f"{genesis_hash}/verified/{first_on_page(height):012d}"
+
+
+def encode_page(rows: Iterable[Row]) -> bytes:
+    """Return the content of a page."""
+    return "".join(f"{row.block} {row.certificate}\n" for row in rows).encode()
 
 
 def read_page(data: bytes | None, name: str) -> list[Row]:

@@ -145,10 +145,9 @@ def opened(
     ``field`` is where a person names the bucket.
     """
     # Late, because few worlds have a bucket.
-    from obstore.exceptions import BaseError
     from obstore.store import S3Store
 
-    try:
+    with explained_errors(spec, checksums=checksums, field=field):
         if not spec.secrets:
             # The library would take the identity of the machine, and ask a metadata service for it.
             raise ValueError("no key")
@@ -173,6 +172,17 @@ def opened(
             retry_config={"max_retries": 2, "retry_timeout": datetime.timedelta(seconds=20)},
         )
         yield ObjectStore(store)
+
+
+@contextlib.contextmanager
+def explained_errors(
+    spec: ObjectStoreSpec, *, checksums: bool = False, field: str = "spec.storage.objectStore"
+) -> Iterator[None]:
+    """Translate errors of the object store library into NotAvailable, with the cause and a remedy."""
+    from obstore.exceptions import BaseError
+
+    try:
+        yield
     except (BaseError, OSError, ValueError) as error:
         text = str(error)
         says, remedy = next((says, remedy) for pattern, says, remedy in TROUBLES if re.search(pattern, text))

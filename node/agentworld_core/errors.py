@@ -235,6 +235,12 @@ class NonceUsed(AgentWorldError):
     http_status = 409
 
 
+class ReceiptPruned(NonceUsed):
+    """The nonce is used, possibly by this same action in a pruned block; sign it again only if it was never sent."""
+
+    code = "receipt_pruned"
+
+
 class ActorLimit(AgentWorldError):
     """The actor has as many actions waiting as one actor may have."""
 

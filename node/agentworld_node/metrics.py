@@ -50,6 +50,8 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_storage_used_ratio": ("gauge", "How full the disk with the data folder is, from 0 to 1"),
     "agentworld_bucket_age_seconds": ("gauge", "Age of the last complete copy in the bucket; 0 without a bucket"),
     "agentworld_bucket_height": ("gauge", "Last block up to which the bucket has all; 0 without a bucket"),
+    "agentworld_pruned_height": ("gauge", "Last block that this storage node keeps only in the bucket; 0 for none"),
+    "agentworld_pruning_suspended": ("gauge", "1 while the bucket is unreachable or is missing pruned blocks"),
 }
 
 Labels = tuple[tuple[str, str], ...]

@@ -36,7 +36,7 @@ class StatusReporter:
         signer = node.keyring.signer_at(chain.next_height)
         writer, term = node.writer()
         reason = node.not_ready()
-        missing = node.healer.missing + (ledger.first_height - 1 if ledger.retention.keeps_history else 0)
+        missing = node.healer.missing + node.pruner.unavailable_blocks
         # What is wrong with the bucket from which the world was restored matters until it is no longer needed.
         past_problem = node.past.problem if missing or sync.lost_blocks else ""
         return NodeStatus(
@@ -84,7 +84,7 @@ class StatusReporter:
             storage_checked=node.healer.is_whole,
             storage_missing=missing,
             bucket_complete=node.bucket.is_complete,
-            bucket_problem=node.bucket.problem or past_problem,
+            bucket_problem=node.bucket.pruning_problem or node.bucket.problem or past_problem,
             bucket_keys=node.bucket.has_keys,
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
@@ -232,6 +232,8 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
     gauge("agentworld_bucket_height", lambda: node.bucket.height)
+    gauge("agentworld_pruned_height", lambda: node.pruned.height)
+    gauge("agentworld_pruning_suspended", lambda: int(bool(node.bucket.pruning_problem)))
     gauge("agentworld_spare_votes", lambda: _spare_votes(node))
     gauge("agentworld_stalled", lambda: int(node.progress.verdict().stalled))
     node.metrics.table("agentworld_network_total", "name", node.network.counters)

@@ -133,6 +133,7 @@ WORLDS_REFUSED = [
     Case("an address without a port", world("join.addresses", ["a.example"]), "spec.join.addresses"),
     Case("negative replicas", world("validators.replicas", -1), "spec.validators.replicas"),
     Case("too many replicas", world("validators.replicas", 101), "spec.validators.replicas"),
+    Case("pruning without a bucket", world("storage.pruneToBucket", True), "requires objectStore with a secretRef"),
     Case("one port for two things", world("observers.service.port", 4001), "port and peerPort are the same"),
     Case(
         "a window that never opens",

@@ -320,6 +320,15 @@ class RestoreSpec:
 class StorageSpec:
     """What a node keeps and in which pieces."""
 
+    RULES: ClassVar = (
+        Rule(
+            "!has(self.pruneToBucket) || !self.pruneToBucket"
+            " || (has(self.objectStore) && has(self.objectStore.secretRef))",
+            "pruneToBucket requires objectStore with a secretRef",
+            ".pruneToBucket",
+        ),
+    )
+
     #: Target size of a chunk of a snapshot.
     snapshot_chunk_bytes: Annotated[int, integer(4096, 2**22), Unused()] = 262_144
     #: Events in one part of the journal, the record of all events.
@@ -334,6 +343,15 @@ class StorageSpec:
     #: An S3-compatible bucket, one more holder of all blocks with all that belongs to them. Nodes with the role storage
     #: fill it. They never remove anything from it, and no lifecycle rule may do so.
     object_store: ObjectStoreSpec | None = None
+    #: Let nodes with the role storage delete blocks older than their retained snapshots, after reading them back from
+    #: objectStore. Volumes then stop growing, and old blocks are served from the bucket, which holds their only copy.
+    #: Receipts of pruned actions can no longer be looked up by id. Switching it off downloads all blocks again.
+    prune_to_bucket: bool = False
+
+    def __post_init__(self) -> None:
+        if self.prune_to_bucket and not (self.object_store and self.object_store.secret_ref):
+            remedy = "name the bucket and its Secret, or remove pruneToBucket"
+            raise InvalidField("requires objectStore with a secretRef", field="pruneToBucket", remedy=remedy)
 
 
 @dataclass(frozen=True, kw_only=True)

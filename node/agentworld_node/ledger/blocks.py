@@ -27,6 +27,9 @@ GENESIS, FIRST, BEGUN_AT = "genesis", "first", "begun_at"
 All blocks from the first to the last one are here. Rows below the first are what is still to be removed.
 """
 
+ARCHIVED = "archived"
+"""Fact: the height up to which blocks were verified in the bucket, by this node or another one."""
+
 BUNDLE_HEAD = b"\x84" + cbor2.dumps(BlockBundle.SCHEMA_NUMBER)  # type: ignore[attr-defined]
 """What comes before block, batch and certificate when these are encoded as a bundle."""
 

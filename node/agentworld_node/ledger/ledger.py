@@ -331,7 +331,9 @@ class Ledger:
     def committed(self, action_ids: Sequence[str]) -> set[str]:
         """Returns those of the actions that are committed here, at a small part of what asking for each would cost."""
         found = self._world.places_of(action_ids)
-        return {action_id for action_id, (height, _) in found.items() if height <= self.chain.height}
+        # Rows below the first height are being deleted, and ``receipt`` no longer returns them either.
+        first, last = self.first_height, self.chain.height
+        return {action_id for action_id, (height, _) in found.items() if first <= height <= last}
 
     def receipt(self, action_id: str) -> Receipt | None:
         """Returns the receipt of a committed action."""

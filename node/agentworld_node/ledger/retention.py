@@ -1,7 +1,8 @@
 """Retention: which snapshots and blocks a ledger keeps, and the removal of all others.
 
-The newest snapshots stay, with the blocks since the oldest of them; a node that keeps history removes no block. What a
-pin names stays as well. What a crash leaves of snapshots and blocks that are going, goes the next time.
+The newest snapshots stay, with the blocks since the oldest of them; a node that keeps history removes only the blocks
+that are verified to be in the bucket. What a pin names stays as well. What a crash leaves of snapshots and blocks that
+are going, goes the next time.
 """
 
 from __future__ import annotations
@@ -12,7 +13,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.ledger.blocks import FIRST, NO_RECEIPTS, parts_of, read_block, receipts_of, snapshot_blobs
+from agentworld_node.ledger.blocks import (
+    ARCHIVED,
+    FIRST,
+    NO_RECEIPTS,
+    parts_of,
+    read_block,
+    receipts_of,
+    snapshot_blobs,
+)
 from agentworld_node.ledger.persistence import CHECKPOINT_BYTES, Persistence
 from agentworld_node.storage.errors import StorageFull
 from agentworld_node.storage.world_file import BlockRow, WorldFile
@@ -48,11 +57,44 @@ class Retention:
         """Asked before old blocks are removed, with the heights of the first and the last of them."""
         self.first = int(world.fact(FIRST) or 1)
         """The height of the first block that this node has."""
+        self._archived = int(world.fact(ARCHIVED) or 0)
         self._world = world
         self._persistence = persistence
         self._interval = interval
         self._committing = committing
         self._past = past
+
+    @property
+    def archived(self) -> int:
+        """The height of the last block that a storage node keeps only in the bucket, or 0."""
+        return min(self._archived, self.first - 1) if self.keeps_history else 0
+
+    @property
+    def oldest_snapshot(self) -> int:
+        """The height of the oldest snapshot that is here, whole or not, or 0 while no block may be removed."""
+        whole = self._world.snapshots()
+        if not whole or whole[-1] < 2 * self._interval:
+            return 0  # until the second snapshot, a new node needs all blocks
+        # The blobs of a half-deleted snapshot are found through its block, so that block has to stay as well.
+        return min([*whole, *self._world.snapshots(whole=False)])
+
+    async def mark_archived(self, height: int) -> None:
+        """Record durably that the blocks up to a height are verified to be in the bucket."""
+        await self._persistence.write(lambda: self._world.note(**{ARCHIVED: height}))
+        self._archived = height
+
+    async def prune_through(self, height: int) -> None:
+        """Delete the blocks up to a height below ``oldest_snapshot``; the caller has verified them in the bucket."""
+        async with self._past:
+            await self._persistence.write(lambda: self._world.note(**{ARCHIVED: height, FIRST: height + 1}))
+            self._archived, self.first = height, height + 1
+        await self.delete_archived()
+
+    async def delete_archived(self) -> None:
+        """Delete the rows and blobs that are left of pruned blocks."""
+        async with self._past:
+            await self._drop_blocks_below(self.archived + 1)
+        await self._shrink()
 
     def retain(self, snapshots: int) -> None:
         """Keeps this many snapshots from now on and removes older ones, which makes room; before anything is committed.
@@ -69,16 +111,20 @@ class Retention:
         """Removes what only old snapshots and blocks need."""
         async with self._committing:  # a block that is being committed may share what would be removed
             await self._persistence.write(self._drop_snapshots)
-        kept = self._world.snapshots()
-        # Before the second snapshot, who joins needs all blocks.
-        if not self.keeps_history and kept and kept[-1] >= 2 * self._interval:
+        if not self.keeps_history and (oldest := self.oldest_snapshot):
             async with self._past:
                 # Nothing goes that only this node may have.
-                if kept[0] > self.first and await self.is_stored_elsewhere(self.first, kept[0] - 1):
-                    await self._persistence.write(lambda: self._world.note(**{FIRST: kept[0]}))
-                    self.first = kept[0]
-                while (lowest := self._world.lowest()) is not None and lowest.height < self.first:
-                    await self._persistence.write(partial(self._drop_block, lowest))
+                if oldest > self.first and await self.is_stored_elsewhere(self.first, oldest - 1):
+                    await self._persistence.write(lambda: self._world.note(**{FIRST: oldest}))
+                    self.first = oldest
+                await self._drop_blocks_below(self.first)
+        await self._shrink()
+
+    async def _drop_blocks_below(self, height: int) -> None:
+        while (lowest := self._world.lowest()) is not None and lowest.height < height:
+            await self._persistence.write(partial(self._drop_block, lowest))
+
+    async def _shrink(self) -> None:
         while self._world.free_part > FREE_PART:
             await self._persistence.write(lambda: self._world.shrink(pages=PAGES_AT_ONCE))
 
@@ -88,6 +134,10 @@ class Retention:
         kept = whole[-self.snapshots :]
         if not kept:
             return
+        # A node that catches up fast stores some snapshots without recording them. Their blobs would stay for ever.
+        for height in range(max(whole[0], self.first + -self.first % self._interval), kept[0], self._interval):
+            if height not in whole and self._has_manifest(height):
+                world.put_snapshot(height, whole=False)
         for height in whole[: -self.snapshots]:
             world.put_snapshot(height, whole=False)
         if not (going := world.snapshots(whole=False)):
@@ -103,6 +153,13 @@ class Retention:
                 if world.unsettled_bytes > CHECKPOINT_BYTES:  # else it would take more room than it gives
                     world.checkpoint()
             world.forget_snapshot(height)
+
+    def _has_manifest(self, height: int) -> bool:
+        row = self._world.block_at(height)
+        if row is None or self._world.wrong([row.block_hash]):
+            return False
+        reference = read_block(self._world, row).snapshot_ref
+        return reference is not None and self._world.has(reference)
 
     def _snapshot_at(self, height: int) -> Sequence[str]:
         row = self._world.block_at(height)

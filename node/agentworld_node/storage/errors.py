@@ -11,6 +11,7 @@ from agentworld_core.errors import (
     AgentWorldError,
     Busy,
     InvalidField,
+    NotAvailable,
     NotFound,
 )
 
@@ -24,6 +25,12 @@ class StorageFailed(AgentWorldError):
     code = "storage_failed"
     wire = "ERR_NOT_AVAILABLE"
     http_status = 503
+
+
+class BucketUnavailable(NotAvailable):
+    """Pruned history cannot be read, because the bucket is unreachable, damaged or no longer configured."""
+
+    code = "bucket_unavailable"
 
 
 class StorageFull(StorageFailed):

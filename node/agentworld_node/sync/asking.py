@@ -16,6 +16,7 @@ from agentworld_core.errors import AgentWorldError, NotFound, WrongWorld
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.async_tools import begin
 from agentworld_node.network.port import Network, PeerUnavailable, ProtocolUnavailable, RequestFailed
+from agentworld_node.storage.errors import BucketUnavailable
 
 log = logging.getLogger(__name__)
 
@@ -121,6 +122,9 @@ class PeerAsker:
         except AgentWorldError as error:
             if isinstance(error, RequestFailed) and error.remote_wire == NotFound.wire:
                 raise NotFound(error.message) from error
+            if isinstance(error, RequestFailed) and error.remote_code == BucketUnavailable.code:
+                # The peer itself works. Pausing it for its bucket's outage would delay the sync of new blocks.
+                raise BucketUnavailable(error.message) from error
             self.scores.unanswered(peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=str(error))
             raise
         self.scores.answered(peer_id, protocol, took_ms=monotonic_ms() - began)

@@ -37,9 +37,11 @@ from agentworld_node.files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.signer import NodeKeyring
+from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.asking import PeerAsker, question_of
 from agentworld_node.sync.last_copy import LastCopy
 from agentworld_node.sync.presence import Presence
+from agentworld_node.sync.pruned_history import PrunedHistory
 
 log = logging.getLogger(__name__)
 
@@ -112,6 +114,8 @@ class Synchronizer:
     """Commits the next block without executing it; None where the ledger executes."""
     last_copy: LastCopy | None = None
     """Gives the blocks that no node has any more."""
+    pruned: PrunedHistory | None = None
+    """Reads the blocks that this node has pruned, for peers that ask for them."""
 
     def __post_init__(self) -> None:
         self.heads = Counter[str]()
@@ -313,7 +317,7 @@ class Synchronizer:
         except AgentWorldError as error:
             log.debug("no peer gives block %d: %s", start, error)
             # Nobody has it. Who has no newer block either gives an empty answer, and who has removed it an error.
-            if isinstance(error, NotFound) and lacking - behind:
+            if isinstance(error, BucketUnavailable) or (isinstance(error, NotFound) and lacking - behind):
                 if self.begin is not None and await self.begin():
                     return True
                 gone = start
@@ -378,6 +382,9 @@ class Synchronizer:
     async def _serve_blocks(self, _peer_id: str, payload: bytes) -> bytes:
         question = question_of(GetBlocks, payload, world_id=self._world_id, limit=1024)
         limit = min(question.limit, BLOCKS_PER_REQUEST)
+        if self.pruned is not None and 0 < question.from_height <= self.pruned.height:
+            bundles = await self.pruned.blocks(question.from_height, limit=limit)
+            return await asyncio.to_thread(encode, Blocks(bundles))
         return await asyncio.to_thread(
             self.ledger.encoded_blocks, question.from_height, limit=limit, max_bytes=BYTES_PER_ANSWER
         )

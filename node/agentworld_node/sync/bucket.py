@@ -51,12 +51,15 @@ class Bucket(BucketReader):
     """When the bucket was last seen to have everything that this node has."""
     has_keys: bool = False
     """Whether it has the keys of the world too."""
+    pruning_problem: str = ""
+    """Why the pruner cannot rely on the bucket. While it is set, the bucket does not count as a complete copy."""
 
     def __post_init__(self) -> None:
         self._began_ms = unix_ms()
         self._whole_at = time.monotonic()
         """When the bucket last had all blocks of this node, or the node began."""
         self._listed: tuple[ObjectStoreSpec | None, int] = (None, 0)
+        self._uploaded = 0
         self._has_gap = False
 
     @property
@@ -64,6 +67,11 @@ class Bucket(BucketReader):
         """The last block up to which the bucket has all; 0 where it is not known."""
         spec, height = self._listed
         return height if spec is not None and spec == self.spec() else 0
+
+    @property
+    def uploaded_height(self) -> int:
+        """The last block of this node that the bucket lists; unlike ``height``, it is never ahead of the ledger."""
+        return min(self._uploaded, self.height)
 
     @property
     def late(self) -> str:
@@ -79,7 +87,7 @@ class Bucket(BucketReader):
     @property
     def is_complete(self) -> bool:
         """True when the bucket that the World names now has all but the blocks of the last moments."""
-        return self.checked is not None and self.checked == self.spec() and not self.late
+        return self.checked is not None and self.checked == self.spec() and not self.late and not self.pruning_problem
 
     @property
     def age_seconds(self) -> float:
@@ -170,7 +178,7 @@ class Bucket(BucketReader):
                         await self._put(index.store, some)
                         continue
                     check_at, lacking, self.checked = time.monotonic() + CHECK_SECONDS, None, spec
-                    if self.height >= self.ledger.height:
+                    if self.height >= self.ledger.height and not self.pruning_problem:
                         self.complete_ms = unix_ms()  # also of a world that makes no blocks
                 self.problem = ""
                 await asyncio.sleep(random.random() * PAUSE_SECONDS)  # noqa: S311 - spreads work, guards nothing
@@ -189,7 +197,9 @@ class Bucket(BucketReader):
             last = min(first_on_page(index.height + 1) + PAGE - 1, newest)
             await self._put(index.store, await asyncio.to_thread(self._blobs_of, index.height + 1, last))
             await index.note(last)
-            self.complete_ms = began_ms if index.height >= newest else self.complete_ms
+            if index.height >= newest and not self.pruning_problem:
+                self.complete_ms = began_ms
+        self._uploaded = index.height
         self._listed, self._has_gap = (spec, max(index.tip, index.height)), not index.can_grow
         if index.height >= newest:
             self._whole_at = began

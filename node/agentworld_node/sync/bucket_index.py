@@ -8,7 +8,7 @@ import dataclasses
 import random
 from collections.abc import Iterator, Mapping, Sequence
 
-from agentworld_client.bucket_pages import PAGE, ROW_BYTES, Row, first_on_page, page_name, read_page
+from agentworld_client.bucket_pages import PAGE, ROW_BYTES, Row, encode_page, first_on_page, page_name, read_page
 from agentworld_client.object_store import ObjectStore
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -64,8 +64,7 @@ class BucketIndex:
                 self.height = min(first + PAGE - 1, newest)
             elif listed + 1 in ours:
                 rows = [*there, *(row for height, row in ours.items() if height > listed)]
-                data = "".join(f"{row.block} {row.certificate}\n" for row in rows).encode()
-                await self.store.put(page_name(self.ledger.genesis_hash, first), data)
+                await self.store.put(page_name(self.ledger.genesis_hash, first), encode_page(rows))
                 # Two nodes may write the same page at the same time, so it is read again a moment later.
                 await asyncio.sleep(random.uniform(0.2, 1) * AGAIN_SECONDS)  # noqa: S311 - guards nothing
             else:  # somebody has removed rows that this node does not have

@@ -48,6 +48,8 @@ class Content:
     asker: PeerAsker
     read: Callable[[Sequence[str]], Iterable[bytes | None]] = lambda ids: [None] * len(ids)
     read_bucket: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
+    read_pruned: Callable[[Sequence[str]], Awaitable[dict[str, bytes]]] | None = None
+    """Returns the first of some blobs from the pruned history, for a peer that asks for them."""
     undecided: Callable[[str], bytes | None] = lambda _content_id: None
     """Returns the batch of an undecided proposal from memory."""
 
@@ -171,13 +173,20 @@ class Content:
         else:
             found = map((await self._pieces_of(question.whole)).get, question.ids)
         async with self._reading:
-            return await asyncio.to_thread(lambda: encode(contents_of(found)))
+            contents = await asyncio.to_thread(contents_of, found)
+        # The wait for the bucket is outside of the semaphore, or an outage would hold up the blobs that are on disk.
+        if self.read_pruned and question.whole is None and not any(contents.data) and not contents.pieces:
+            pruned = await self.read_pruned(question.ids)
+            contents = await asyncio.to_thread(contents_of, map(pruned.get, question.ids))
+        return await asyncio.to_thread(encode, contents)
 
     async def _pieces_of(self, blob_id: str) -> dict[str, bytes]:
         """Returns the pieces of a large blob. It is kept for a while, since they are asked for in several questions."""
         async with self._cutting:
             if self._cut is None or self._cut[0] != blob_id:
                 (blob,) = await asyncio.to_thread(lambda: list(self.read([blob_id])))
+                if blob is None and self.read_pruned:
+                    blob = (await self.read_pruned([blob_id])).get(blob_id)
                 if blob is None:
                     return {}
                 self._cut = (blob_id, await asyncio.to_thread(Pieces, blob))

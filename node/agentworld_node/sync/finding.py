@@ -101,7 +101,7 @@ class PeerFinder:
         if epochs.directories:
             values[epochs.directories[-1].content_hash] = (membership_key(self._world_id), encode(epochs))
         keys = [*values, *self._snapshot_key()]
-        keys += keys_of_blocks(self._world_id, self.ledger.first_height, head.height)
+        keys += keys_of_blocks(self._world_id, self._first_served(), head.height)
         interval_ms = self.settings.content.network.republish_interval_ms
         due = self._said.due(keys, monotonic_ms(), interval_ms=interval_ms, most=SAID_AT_ONCE)
         for key in due:
@@ -130,12 +130,17 @@ class PeerFinder:
         members = chain.directory_at(chain.next_height).members
         return {member.peer_id for member in members} | {peer.peer_id for peer in self._listed}
 
+    def _first_served(self) -> int:
+        """Return the lowest height from which this node serves all blocks, from its disk or from the bucket."""
+        first = self.ledger.first_height
+        return 1 if self.ledger.retention.archived == first - 1 else first
+
     def _lacking(self) -> int:
         """Returns the height of a block whose providers have what this node lacks, 0 when it lacks nothing."""
         first = self.ledger.first_height
         if not self.sync.in_touch or self.sync.behind() is not None:
             return self.ledger.height + 1
-        if self.ledger.retention.keeps_history and first > 1:
+        if self.ledger.retention.keeps_history and self._first_served() > 1:
             return first - 1
         return first if self.healer.missing else 0  # who has the first block has the later ones too
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from agentworld_client.documents import events_document
 from agentworld_core.codec import decode, encode
@@ -37,13 +38,17 @@ from agentworld_core.messages import (
 )
 from agentworld_node.ledger.blocks import decode_receipts, results_of
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.port import Peer
+from agentworld_node.network.port import Peer, PeerUnavailable
+from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.asking import question_of
 from agentworld_node.sync.blocks import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
 from agentworld_node.sync.bucket import Bucket
 from agentworld_node.sync.content import GET_CONTENT, Content
+from agentworld_node.sync.pruned_history import READ_SECONDS, PrunedHistory
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 GET_RECEIPT = protocol("get_receipt")
 RETRY_SECONDS = 10.0
@@ -62,6 +67,9 @@ class History:
     content: Content
     listed: Callable[[], Iterable[Peer]] = tuple
     bucket: Bucket | None = None
+    pruned: PrunedHistory | None = None
+    lowest_needed: Callable[[], int] = lambda: 1
+    """Returns the lowest height that a storage node must have on disk."""
     retry_seconds: float = RETRY_SECONDS
 
     def __post_init__(self) -> None:
@@ -93,7 +101,7 @@ class History:
         async with self._for_clients:
             (bundle,) = await self._before(height, 1)
             root = bundle.block.receipts_root
-            blobs = await self.content.fetch([root, *(segment.content_hash for segment in bundle.block.segments)])
+            blobs = await self._fetch([root, *(segment.content_hash for segment in bundle.block.segments)])
 
         def shown() -> dict[str, Any]:
             receipts = decode_receipts(blobs[root])
@@ -105,7 +113,7 @@ class History:
         """Returns such blocks with their events, from a height on, at most so many and at least one."""
         async with self._for_clients:
             blocks = [bundle.block for bundle in await self._before(start, limit)]
-            blobs = await self.content.fetch(segment.content_hash for block in blocks for segment in block.segments)
+            blobs = await self._fetch(segment.content_hash for block in blocks for segment in block.segments)
         return await asyncio.to_thread(
             lambda: [(block, read_events(block.segments, blobs.__getitem__)) for block in blocks]
         )
@@ -113,9 +121,9 @@ class History:
     async def snapshot(self, reference: str) -> dict[str, bytes]:
         """Returns the manifest and the chunks of a snapshot that this node does not have, by content id."""
         async with self._for_clients:
-            blobs = await self.content.fetch([reference])
+            blobs = await self._fetch([reference])
             chunks = load_manifest(reference, blobs.__getitem__).chunks
-            return blobs | await self.content.fetch(chunk.content_hash for chunk in chunks)
+            return blobs | await self._fetch(chunk.content_hash for chunk in chunks)
 
     async def height_of(self, block_hash: str) -> int | None:
         """Returns the height of such a block, None when no peer has it."""
@@ -136,7 +144,7 @@ class History:
                 raise NotFound("is of a block that this node has", field="height", value=found.height)
             (bundle,) = await self._before(found.height, 1)
             root = bundle.block.receipts_root
-            listed = decode_receipts((await self.content.fetch([root]))[root])
+            listed = decode_receipts((await self._fetch([root]))[root])
             if found.action_id != action_id or found not in listed:
                 raise StateMismatch("is not in the block that it names", field="action_id", value=action_id)
             return found
@@ -146,7 +154,8 @@ class History:
             async with self._for_clients:
                 return await self.content.asker.ask(GET_RECEIPT, question, take)
         except AgentWorldError as error:
-            if error.retryable:
+            # A storage node that has all blocks that are not pruned does not depend on its peers for the answer.
+            if error.retryable and not 0 < self._pruned_height == self.ledger.first_height - 1:
                 raise Busy(f"cannot tell yet whether an older block has the action: {error}") from error
             log.debug("no peer shows the receipt of %s: %s", action_id, error)
             return None
@@ -161,12 +170,40 @@ class History:
     async def blob(self, content_hash: str) -> bytes:
         """Returns the bytes of a content id from a peer."""
         async with self._for_clients:
-            return (await self.content.fetch([content_hash]))[content_hash]
+            return (await self._fetch([content_hash]))[content_hash]
+
+    @property
+    def _pruned_height(self) -> int:
+        return 0 if self.pruned is None else self.pruned.height
+
+    async def _fetch(self, content_ids: Iterable[str]) -> dict[str, bytes]:
+        """Return blobs of old blocks: from the bucket if this node has pruned, and otherwise from peers."""
+        if self.pruned is None or not self.pruned.height:
+            return await self.content.fetch(content_ids)
+        blobs, missing = dict[str, bytes](), list(content_ids)
+        try:
+            while missing and (batch := await self.pruned.blobs(missing)):
+                blobs |= batch
+                missing = [blob_id for blob_id in missing if blob_id not in batch]
+        except BucketUnavailable as error:
+            return blobs | await _try_peers(self.content.fetch(missing), error)
+        try:
+            return blobs | await self.content.fetch(missing)
+        except PeerUnavailable as error:
+            # The only node of a world has no peer to wait for, and the bucket's answer is final.
+            raise NotFound("is neither here nor in the bucket", field="content_id", value=missing[0]) from error
 
     async def _before(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
         """Returns certified blocks before the first one here: from a height on at most so many, and at least one."""
         count = min(limit, self.ledger.first_height - start)
+        if self.pruned is None or start > self.pruned.height:
+            return await self._from_peers(start, count)
+        try:
+            return await self.pruned.blocks(start, limit=count)
+        except BucketUnavailable as error:
+            return await _try_peers(self._from_peers(start, count), error)
 
+    async def _from_peers(self, start: int, count: int) -> tuple[BlockBundle, ...]:
         async def take(_peer_id: str, answer: bytes) -> tuple[BlockBundle, ...]:
             return await asyncio.to_thread(self._certified, answer, start, count)
 
@@ -230,7 +267,13 @@ class History:
         while True:
             self._begun.clear()
             await self.complete()
-            await self._begun.wait()
+            # A storage node looks again from time to time: pruning may be switched off while it runs.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self.retry_seconds if self._waits_for_history() else None):
+                    await self._begun.wait()
+
+    def _waits_for_history(self) -> bool:
+        return self.ledger.retention.keeps_history and self.bucket is not None
 
     async def complete(self) -> None:
         """Returns when the ledger has the blocks that it keeps: all of them, or as many as its snapshots span."""
@@ -257,7 +300,9 @@ class History:
         """Returns the lowest height to keep now, and notes whether the recent blocks are here."""
         height, interval = self.ledger.height, self.ledger.genesis.parameters.snapshot_interval
         self._has_recent = self._has_recent or self.ledger.first_height <= height - interval
-        return 1 if self.ledger.retention.keeps_history else max(1, height - self.ledger.retention.snapshots * interval)
+        if self.ledger.retention.keeps_history:
+            return self.lowest_needed()
+        return max(1, height - self.ledger.retention.snapshots * interval)
 
     async def _extend(self, lowest: int) -> None:
         """Adds some of the blocks before the first one; raises a typed error when no peer gives them."""
@@ -282,3 +327,12 @@ class History:
                 height = bundle.block.height
                 raise HashMismatch("is not the block that the next one names", field="height", value=height)
             following = bundle.block
+
+
+async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:
+    """Return a peer's answer after the bucket has failed, or raise the bucket's error, which names the real cause."""
+    try:
+        async with asyncio.timeout(READ_SECONDS):
+            return await request
+    except (AgentWorldError, TimeoutError) as error:
+        raise bucket_error from error

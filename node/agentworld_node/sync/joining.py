@@ -32,6 +32,7 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.blocks import results_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import start_behind
+from agentworld_node.storage.errors import BucketUnavailable
 from agentworld_node.sync.asking import question_of
 from agentworld_node.sync.content import Content
 
@@ -187,7 +188,7 @@ class SnapshotStart:
         await self._store_results(bundle)
         try:
             await self._store_snapshot(bundle.block)
-        except NotFound as error:
+        except (NotFound, BucketUnavailable) as error:
             log.info("the snapshot of height %d is no longer retained: %s", bundle.block.height, error)
         await self.ledger.add(bundle, links)
 

@@ -19,6 +19,7 @@ from agentworld_node.network.port import Network
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
 from agentworld_node.sync.asking import PeerAsker
+from agentworld_node.sync.bucket_reader import BucketReader
 from agentworld_node.sync.content import Content
 from agentworld_node.sync.joining import SnapshotStart
 
@@ -55,7 +56,11 @@ async def regain_snapshot(
         raise lost from error
     try:
         ledger.retention.keeps_history = "storage" in config.roles
-        content = Content(world_id=config.world_id, asker=PeerAsker(network), read=ledger.each_blob)
+        # A node that has pruned cannot replay from block 1 instead, and it may have no peers.
+        bucket = BucketReader(ledger=ledger, settings=settings)
+        content = Content(
+            world_id=config.world_id, asker=PeerAsker(network), read=ledger.each_blob, read_bucket=bucket.read
+        )
         snapshots = SnapshotStart(ledger=ledger, content=content, sandbox=sandbox)
         await network.start()
         if config.peers_file:

@@ -24,3 +24,9 @@ def test_what_is_wrong_is_named(store: dict[str, object], says: str) -> None:
         world(storage={"objectStore": store})
     assert says in str(caught.value)
     assert "id:key" not in str(caught.value)
+
+
+@pytest.mark.parametrize("storage", [{}, {"objectStore": {"bucket": "worlds"}}])
+def test_pruning_requires_a_bucket_that_nodes_can_write_to(storage: dict[str, object]) -> None:
+    with pytest.raises(InvalidManifest, match=r"spec\.storage\.pruneToBucket: requires objectStore with a secretRef"):
+        world(storage={**storage, "pruneToBucket": True})

@@ -1,0 +1,64 @@
+"""A node that gets SIGKILL at any step of pruning still has every block, on its disk or in the bucket."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.bucket_pages import blob_name
+from agentworld_node.ledger.blocks import results_of
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.maintenance.check import check
+from tests.effort import few_of
+from tests.integration.storage.pruning_victim import create_pruner
+from tests.unit.node.maintenance.folders import fill, long_chain
+from tests.unit.node.sync.test_bucket import write_key
+
+pytestmark = pytest.mark.integration
+
+REPOSITORY = Path(__file__).parents[3]
+# For each of two pages: repair a blob, publish the page, move the first height, and delete four blocks.
+OPERATIONS = [3, 4, 5, 1, 2, *range(6, 15)]
+
+
+@pytest.mark.parametrize("operation", few_of(OPERATIONS, 1, 3))
+async def test_a_node_that_is_killed_while_pruning_loses_no_block(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: int
+) -> None:
+    chain, data = long_chain(), tmp_path / "data"
+    write_key(tmp_path)
+    await fill(data, chain, retain=2)
+    ledger = Ledger.open(data, chain.genesis)
+    await create_pruner(tmp_path, ledger, monkeypatch).bucket.finish(seconds=60)
+    ledger.close()
+    for height in (2, 6):  # the index lists these blocks, so pruning on its word alone would lose their events
+        (tmp_path / "bucket" / blob_name(chain.bundles[height - 1].block.segments[0].content_hash)).unlink()
+
+    command = [sys.executable, "-m", "tests.integration.storage.pruning_victim", str(operation), str(tmp_path)]
+    victim = await asyncio.to_thread(subprocess.run, command, cwd=REPOSITORY, capture_output=True, timeout=120)
+    assert victim.returncode == -signal.SIGKILL, victim.stdout + victim.stderr
+
+    assert check(data).is_whole
+    ledger = Ledger.open(data, chain.genesis)
+    try:
+        assert (ledger.height, ledger.chain.state_root) == (13, chain.state.state_root)
+        pruner = create_pruner(tmp_path, ledger, monkeypatch)
+        for height, bundle in enumerate(chain.bundles, 1):
+            blob_ids = [link.blob_hash for link in results_of(bundle.block)]
+            if height < ledger.first_height:
+                assert await pruner.pruned.blocks(height, limit=1) == (bundle,)
+                assert (await pruner.pruned.blobs(blob_ids)).keys() == set(blob_ids)
+            else:
+                assert (ledger.bundle(height), ledger.lacking(blob_ids)) == (bundle, [])
+
+        await pruner.bucket.finish(seconds=60)
+        await pruner._check_and_prune()
+        assert [height for height in range(1, 14) if ledger.block_hash(height)] == list(range(9, 14))
+        assert not any(ledger.has_blob(bundle.block.journal_ref) for bundle in chain.bundles[:8])
+    finally:
+        ledger.close()

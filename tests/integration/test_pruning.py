@@ -1,0 +1,92 @@
+"""A world on one machine prunes to a bucket of an S3-compatible server, and all commands still read its history."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pyrage
+import yaml
+
+from agentworld_client.bucket_pages import PAGE
+from agentworld_node.local.processes import free_port
+from tests.integration.buckets import SECRET, object_store, serving
+from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, until, verify, world
+from tests.unit.node.running import get
+
+GATEWAY = "aurora-gateway-0"
+SNAPSHOT_INTERVAL = 16
+
+
+async def run_json(*words: str) -> dict[str, Any]:
+    result = await run_cli(*words, "-o", "json")
+    assert result.returncode == 0, result.stderr
+    return dict(json.loads(result.stdout))
+
+
+async def wait_until_pruned(local: LocalWorld, *node_ids: str) -> None:
+    async def is_pruned() -> bool:
+        for node_id in node_ids:
+            async with local.client(node_id) as client:
+                status = await client.status()
+            if status["first_height"] != PAGE + 1 or status["storage"]["missing"]:
+                return False
+        return True
+
+    await until(is_pruned, f"{', '.join(node_ids)} keep the blocks after the first page and no others")
+
+
+async def test_a_pruned_world_keeps_its_history(tmp_path: Path) -> None:
+    port, identity, actors = free_port(), pyrage.x25519.Identity.generate(), agents(3)
+    (tmp_path / "key.txt").write_text(f"{identity}\n")
+    (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))
+    storage = {"objectStore": object_store(port), "snapshotInterval": SNAPSHOT_INTERVAL, "retainSnapshots": 1}
+    spec = {
+        "consensus": {"blockInterval": "10ms"},
+        "gateway": {"replicas": 1},
+        "storage": {**storage, "pruneToBucket": True},
+        "backup": {"recipients": [str(identity.to_public())]},
+    }
+    async with LocalWorld(tmp_path, world(1, **spec), SECRET) as local:
+        with serving(tmp_path, port):
+            await local.up()
+            async with local.client() as client:
+                receipt, *_ = await client.submit(registrations(actors), wait=True)
+                while receipt["height"] <= PAGE + SNAPSHOT_INTERVAL:
+                    (receipt,) = await client.submit(moves(actors, 1), wait=True)
+            await wait_until_pruned(local, "aurora-0")
+            await local.kill()
+
+            await local.up()
+            await local.apply(world(2, **spec), SECRET)
+            await wait_until_pruned(local, "aurora-0", "aurora-1")
+            await check_commands(local, tmp_path, receipt["height"])
+
+        async with local.client(GATEWAY) as client:
+            status, text = await get(client.url, "/v1/blocks/1")
+            assert (status, json.loads(text)["error"]["code"]) == (503, "bucket_unavailable")
+            (receipt,) = await client.submit(moves(actors, 1), wait=True)
+        await local.when(lambda state: "cannot be reached" in state.storage.bucket_problem, "the outage is reported")
+
+        with serving(tmp_path, port):
+            await local.down()
+            shutil.rmtree(local.data)
+            place = f"http://127.0.0.1:{port}/worlds/games/aurora"
+            keys = ["-f", str(tmp_path / "s3.yaml"), "--identity", str(tmp_path / "key.txt")]
+            assert (await run_json("restore", place, *keys, "--data", str(local.data)))["height"] >= receipt["height"]
+
+
+async def check_commands(local: LocalWorld, folder: Path, height: int) -> None:
+    """Read the whole history through the gateway, which has neither the old blocks nor access to the bucket."""
+    async with local.client(GATEWAY) as client:
+        assert (await client.status())["first_height"] > PAGE
+        url = client.url
+    status, text = await get(url, f"/v1/events?from=1&to={height}")
+    assert (status, text.count("event: block")) == (200, height)
+    assert (await get(url, "/v1/state?height=21"))[0] == 200
+    assert (await verify(url))["height"] >= height
+    assert (await run_json("export", str(folder / "world.tar"), "--gateway", url))["height"] >= height
+    fork = ["fork", "--as", "future", "--height", "21", "--gateway", url, "--data", str(folder / "future")]
+    assert (await run_json(*fork))["origin"]["height"] == 21
