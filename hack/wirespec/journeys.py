@@ -14,7 +14,7 @@ from agentworld_core.ordering import origins
 from agentworld_core.world.modules.records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES
 from agentworld_node.api.limits import MAX_BODY_BYTES
-from agentworld_node.consensus import board, membership, validator
+from agentworld_node.consensus import board, membership, omissions, validator
 from agentworld_node.consensus.reconciliation import CHECKPOINT_LIMIT
 from agentworld_node.gateway import gateway
 from agentworld_node.ledger.records import RECORD_LIMIT
@@ -46,6 +46,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
         Journey(ROW, "`signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
     ),
     "proposal_offer": (Journey(GOSSIP, "`aw.<world>.consensus.offer`", OFFER_BYTES),),
+    "omissions": (Journey(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
     "vote": (Journey(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
         Journey(GOSSIP, "`aw.<world>.head`", blocks.HEAD_LIMIT),

@@ -51,6 +51,7 @@ from agentworld_core.messages import (
     WorldHeadAnnounce,
 )
 from agentworld_core.ordering.lease import WriterTransfer
+from agentworld_core.ordering.omissions import Omission, Omissions
 from agentworld_core.ordering.origins import ActionOrigins
 from agentworld_core.set_reconciliation import CompareSet, SetDifference, cells_to_bytes, next_size, sketch
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
@@ -277,6 +278,8 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield from _comparison_samples(world)
     yield "two actions in one message", Actions(world.actions[:2])
     yield "the client and the sender of one key", ActionOrigins((world.actions[0].public_key,), (7,), (12,))
+    yield "an action that timed out", Omissions(7, (Omission(world.actions[0].action_id, "town", True),))
+    yield "a beat that raised an error", Omission(None, None, False)
     yield from _stored_samples(world)
 
 

@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -18,6 +19,9 @@ type Found = Option<Vec<u8>>;
 
 /// What the calls of a row may have read in all, since that is kept until their turn.
 const MAX_READ_BYTES: usize = 8 * 1024 * 1024;
+
+/// No further call starts after this time. A proposer cannot check its deadline until the calls return.
+const MAX_DURATION: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub struct Row {
@@ -98,7 +102,11 @@ pub fn call_in_a_row<'py>(
     let Some(wasmtime) = WASMTIME.get() else { return Ok(Vec::new()) };
     let made = py.detach(|| {
         let (row, mut state, mut made) = (Row::default(), state.to_vec(), Vec::new());
+        let started = Instant::now();
         for (before, behind) in &inputs {
+            if started.elapsed() > MAX_DURATION {
+                break;
+            }
             let mut input = before.to_vec();
             write_bytes(&mut input, &state);
             input.extend_from_slice(behind);

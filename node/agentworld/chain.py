@@ -7,8 +7,9 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from agentworld_core.errors import AgentWorldError, WrongWorld
+from agentworld_core.ledger.assembly import assemble_block
 from agentworld_core.ledger.genesis import chain_from_genesis
-from agentworld_core.ledger.solo import solo_block
+from agentworld_core.ledger.solo import certify_solo, solo_header
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Receipt, WorldEvent
 from agentworld_core.signing import Signer
 from agentworld_core.world.actions import Actors, check_prospects
@@ -55,12 +56,12 @@ class MemoryChain:
         await follower
 
     def _next(self, actions: Sequence[ActionEnvelope], time_ms: int) -> tuple[Receipt, ...]:
-        count = self._fitting(actions)
-        bundle, execution = solo_block(self.state, actions[:count], self._signer, time_ms=time_ms)
-        while execution.exhausted and count > 1:
-            # Where modules have used up what a step may cost, actions would be refused that fit the next block.
-            count //= 2
-            bundle, execution = solo_block(self.state, actions[:count], self._signer, time_ms=time_ms)
+        header = solo_header(self.state, self._signer, time_ms=time_ms)
+        # No clock is passed, so the blocks of a world in a program never depend on the speed of the machine.
+        assembly = assemble_block(self.state, actions[: self._fitting(actions)], header, self._signer)
+        if assembly.failures:
+            raise assembly.failures[0].error
+        bundle, execution = certify_solo(self.state, assembly.block, assembly.batch, self._signer), assembly.execution
         self.state = execution.chain_after(bundle.block)
         self.blocks.append((bundle, execution.events, execution.receipts))
         followers, self._followers = self._followers, []

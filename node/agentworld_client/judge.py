@@ -344,6 +344,8 @@ def _faults(now: Situation) -> Iterator[tuple[str, str]]:
     problems += [f"{name}: {problem}" for name, item in sorted(now.statuses.items()) for problem in item.key_problems]
     if problems:
         yield reasons.INVALID_KEY, _joined(problems)
+    if beat_problems := sorted({item.beat_problem for item in now.statuses.values() if item.beat_problem}):
+        yield reasons.BEAT_POSTPONED, f"{beat_problems[0]}. World time stands still, but actions are committed"
     if now.refusal is not None:
         says = f"{listing(now.refusal.names)} {now.refusal.what}: {now.refusal.message}"
         remedy = f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'

@@ -298,6 +298,10 @@ class NodeStatus:
     """Whether it takes blocks that no node has any more from the bucket."""
     network_height: int = _said(_number, "sync.network_height")
     progress: ProgressVerdict | None = _said(_progress, "consensus")
+    beat_problem: str = _said(_sentence, "proposer.beat_problem")
+    """Why the next beat is postponed; empty if it is not."""
+    action_problem: str = _said(_sentence, "proposer.action_problem")
+    """Why the leader set an action aside in the last five minutes; empty if it did not."""
     mempool_actions: int = _said(_number, "mempool.actions")
     connected_peers: tuple[str, ...] = _said(_texts, "peers.connected")
     expected_peers: int = _said(_number, "peers.expected")

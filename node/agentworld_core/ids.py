@@ -94,6 +94,7 @@ TOPICS = (
     "membership.reconcile",
     "consensus.proposal",
     "consensus.offer",
+    "consensus.omissions",
     "consensus.vote",
     "consensus.evidence",
 )

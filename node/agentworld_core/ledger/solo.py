@@ -12,12 +12,14 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.membership.directory import first_directory, key_entry
 from agentworld_core.messages import (
     PRECOMMIT,
+    ActionBatch,
     ActionEnvelope,
     BlockBundle,
     Genesis,
     GenesisModule,
     Member,
     Parameters,
+    WorldBlock,
 )
 from agentworld_core.signing import Signer, add_signature, sign
 
@@ -65,9 +67,14 @@ def solo_block(
 
     The actions must have passed ``check_envelope``, as for ``execute``.
     """
-    directory = chain.directory_at(chain.next_height)
-    (member,) = directory.members
-    header = HeaderInput(
+    block, batch, execution = make_block(chain, actions, solo_header(chain, signer, time_ms=time_ms), signer)
+    return certify_solo(chain, block, batch, signer), execution
+
+
+def solo_header(chain: ChainState, signer: Signer, *, time_ms: int) -> HeaderInput:
+    """Return the header of the next block of a chain with a single member."""
+    (member,) = chain.directory_at(chain.next_height).members
+    return HeaderInput(
         height=chain.next_height,
         term=chain.term,
         attempt=0,
@@ -75,13 +82,16 @@ def solo_block(
         key_id=signer.key_id,
         timestamp_ms=time_ms,
     )
-    block, batch, execution = make_block(chain, actions, header, signer)
+
+
+def certify_solo(chain: ChainState, block: WorldBlock, batch: ActionBatch, signer: Signer) -> BlockBundle:
+    """Return the next block of a chain with the certificate of its single member."""
     vote = draft_vote(
-        directory,
-        validator_id=member.member_id,
+        chain.directory_at(chain.next_height),
+        validator_id=block.proposer_id,
         height=block.height,
         round_=round_of(block),
         phase=PRECOMMIT,
         block_hash=block_hash_of(block),
     )
-    return BlockBundle(block=block, batch=batch, certificate=certificate_of([sign(vote, signer)])), execution
+    return BlockBundle(block=block, batch=batch, certificate=certificate_of([sign(vote, signer)]))

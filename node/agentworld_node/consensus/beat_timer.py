@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import Callable
 
 from agentworld_client.clock import monotonic_ms, world_ms
+from agentworld_core.ledger.assembly import time_before_beat
 from agentworld_core.ledger.chain import ChainState
+from agentworld_core.ordering.omissions import BEAT_RETRY_MS
 from agentworld_core.world.modules.apply import last_beat
 from agentworld_core.world.state import BeatRecord
 from agentworld_node.hold import HeldTime
@@ -27,7 +29,20 @@ class BeatTimer:
         self._timer: asyncio.TimerHandle | None = None
         self._last: BeatRecord | None = None
         self._at_ms = 0  # by the monotonic clock
+        self._retry_at_ms: int | None = None  # by the monotonic clock, while the beat is postponed
         self._on_due: Callable[[], None] = lambda: None
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether a proposer has postponed the next beat."""
+        return self._retry_at_ms is not None
+
+    def postpone(self) -> None:
+        """Stop waiting for the next beat until it is tried again. Until then, new blocks get a time before the beat."""
+        if self._last is not None:
+            self._retry_at_ms = monotonic_ms() + BEAT_RETRY_MS
+            self._set()
+            self._on_due()
 
     def start(self, chain: ChainState, on_due: Callable[[], None], *, passed_ms: int = 0) -> None:
         """Waits for the beat after the newest block, which is ``passed_ms`` old, if a module asks for beats."""
@@ -39,12 +54,15 @@ class BeatTimer:
             elif before is not None and speed > 1:  # the time that its block took is part of a beat
                 at_ms = min(at_ms, max(self._at_ms + last.every_ms // speed, monotonic_ms()))
             self._at_ms = at_ms
+        if last != before:
+            self._retry_at_ms = None
         self._last, self._on_due = last, on_due
         self._set()
 
     def block_ms(self, chain: ChainState) -> int:
         """Returns the time of a block that is made now: in a pause it moves by the beats of steps alone."""
-        return max(chain.time_ms if self._held.now.paused else world_ms(chain), self.due_ms)
+        time_ms = max(chain.time_ms if self._held.now.paused else world_ms(chain), self.due_ms)
+        return time_before_beat(chain, time_ms) if self.is_postponed and not self.due_ms else time_ms
 
     @property
     def accepted_ms(self) -> int:
@@ -62,7 +80,8 @@ class BeatTimer:
             self._timer.cancel()
         self.due_ms, self._timer, last, hold = 0, None, self._last, self._held.now
         if last is not None and (not hold.paused or last.beat < hold.beat):
-            seconds = max((hold.open_ms if hold.paused else self._at_ms) - monotonic_ms(), 0) / 1000
+            at_ms = max(hold.open_ms if hold.paused else self._at_ms, self._retry_at_ms or 0)
+            seconds = max(at_ms - monotonic_ms(), 0) / 1000
             self._timer = asyncio.get_running_loop().call_later(seconds, self._fire, last.due_ms)
 
     def _fire(self, due_ms: int) -> None:

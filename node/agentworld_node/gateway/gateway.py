@@ -532,6 +532,12 @@ class GatewayRole:
             self.metrics.count("agentworld_actions_expired_total", len(expired))
             self.validator.work_changed()
 
+    def set_aside(self, action_id: str, error: AgentWorldError) -> None:
+        """Drop an action that the leader could not execute, and give its sender the reason."""
+        if action_id in self.mempool:
+            self._drop(action_id, error)
+            self.validator.work_changed()
+
     def _drop(self, action_id: str, error: AgentWorldError) -> None:
         self.mempool.remove([action_id])
         self._own.pop(action_id, None)

@@ -43,7 +43,7 @@ def chain() -> Chain:
 
 
 def faulty(_given: dict[str, Any]) -> Any:
-    raise SandboxFault("the watchdog bit")
+    raise SandboxFault("wasmtime could not run the call")
 
 
 def a_faulty_sandbox() -> FakeSandbox:
@@ -166,7 +166,7 @@ async def test_a_block_of_modules_is_built_and_judged(tmp_path: Path, chain: Cha
         assert await theirs.validate(proposed(it, *made)) is True
 
 
-async def test_a_fault_gives_neither_block_nor_verdict_and_ends_the_node(tmp_path: Path, chain: Chain) -> None:
+async def test_a_fault_before_the_commit_does_not_stop_the_node(tmp_path: Path, chain: Chain) -> None:
     async with rig(tmp_path / "me", chain) as it, rig(tmp_path / "other", chain) as other:
         for one in (it, other):
             await one.apply(*chain.bundles)
@@ -180,9 +180,10 @@ async def test_a_fault_gives_neither_block_nor_verdict_and_ends_the_node(tmp_pat
         sandbox.programs = dict.fromkeys(programs, faulty)
         try:
             assert await theirs.validate(proposed(it, *made)) is None
-            assert isinstance(other.ledger.failure, SandboxFault)
-            assert await mine.build(6, Round(0, 1)) is None
-            assert isinstance(it.ledger.failure, SandboxFault)
+            made = await mine.build(6, Round(0, 1))
+            assert made is not None
+            assert made[1].actions == ()
+            assert (it.ledger.failure, other.ledger.failure) == (None, None)
         finally:
             sandbox.programs = programs
 
@@ -198,7 +199,7 @@ async def test_a_proposer_leaves_to_the_next_block_what_modules_cannot_do_in_thi
         monkeypatch.setattr(execution, "STEP_CALLS", 3)
         made = await maker.build(6, Round(0, 0))
         assert made is not None
-        assert len(made[1].actions) == 2
+        assert len(made[1].actions) == 3
 
 
 async def test_a_verifier_replays_modules_and_blames_nobody_when_it_cannot(tmp_path: Path, chain: Chain) -> None:

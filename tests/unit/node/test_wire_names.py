@@ -93,6 +93,7 @@ def test_there_are_these_topics_and_no_others() -> None:
         "membership.reconcile",
         "consensus.proposal",
         "consensus.offer",
+        "consensus.omissions",
         "consensus.vote",
         "consensus.evidence",
     }

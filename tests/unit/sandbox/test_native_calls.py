@@ -20,7 +20,6 @@ from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import READ_FUEL, CallFailed, CallResult, ModuleCall, SandboxFault
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_sandbox import WasmSandbox, invocation
-from agentworld_sandbox import sandbox as sandbox_module
 from agentworld_sandbox.scripts import build_script
 from tests.effort import few_of
 from tests.unit.sandbox.random_scripts import Players, random_calls, random_script
@@ -165,7 +164,6 @@ def test_a_start_function_that_reads_is_left_to_python(sandbox: WasmSandbox) -> 
 
 
 def test_a_call_that_took_too_long_gets_no_second_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sandbox_module, "WATCHDOG_MS", 20)
     impatient = WasmSandbox(max_fuel=10**15)
     ticks = []
     monkeypatch.setattr(invocation, "call_module", lambda *given: ticks.append(native.call_module(*given)) or ticks[-1])
@@ -174,7 +172,7 @@ def test_a_call_that_took_too_long_gets_no_second_time(monkeypatch: pytest.Monke
     impatient.load(content_id(code), code)
     limits = dataclasses.replace(LIMITS, fuel=10**15)
     with pytest.raises(SandboxFault, match="watchdog"):
-        impatient.call(ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=limits))
+        impatient.call(ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=limits, timeout_ms=20))
     assert ticks == [(None, 0)]
 
 

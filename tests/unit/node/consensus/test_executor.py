@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,14 +16,16 @@ from agentworld_client import clock
 from agentworld_core.codec import encode
 from agentworld_core.consensus.height import draft_proposal
 from agentworld_core.hashing import content_id
+from agentworld_core.ledger.assembly import PROPOSAL_BYTES
 from agentworld_core.ledger.validate import check_block
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
 from agentworld_core.messages import BlockBundle, ProposalBody, Round
 from agentworld_core.signing import sign
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import async_tools
+from agentworld_node.consensus import builder as builder_module
 from agentworld_node.consensus import executor as executor_module
-from agentworld_node.consensus.executor import PROPOSAL_BYTES, Executor
+from agentworld_node.consensus.executor import Executor
 from agentworld_node.signer import KeyFolder, NodeKeyring
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, make_genesis
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
@@ -56,6 +59,7 @@ def executor(it: Rig, folder: Path, *, may_write: Callable[[], bool] = lambda: T
         verifier=it.verifier,
         waiting_directory=it.waiting_directory,
         may_write=may_write,
+        announce_omissions=AsyncMock(),
     )
 
 
@@ -102,48 +106,26 @@ class TestBuilding:
             it.ledger.revocations.add(statement(signer("a").key_id, "gov"))
             assert await maker.build(1, Round(1, 0)) is None
 
-    async def test_a_block_begins_with_as_many_actions_as_the_last_one_had_room_for(
+    async def test_a_slow_block_is_proposed_again_instead_of_being_built_again(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        made, tried = executor_module.make_block, []
+        monkeypatch.setattr(builder_module, "DEADLINE_MS", -1)
+        async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
+            mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
+            it.mempool.add(register("ada"))
+            assert await mine.build(1, Round(1, 0))
+            it.mempool.add(register("bob"))
+            block, batch = await mine.build(1, Round(2, 1))
+            assert (block.term, block.attempt, batch.actions) == (2, 1, (register("ada"),))
+            assert await theirs.validate(proposed(it, block, batch)) is True
 
-        def used_up_by_ten(chain: Any, actions: Any, *given: Any, **more: Any) -> Any:
-            tried.append(len(actions))
-            block, batch, execution = made(chain, actions, *given, **more)
-            return block, batch, dataclasses.replace(execution, exhausted=len(actions) > 10)
-
-        monkeypatch.setattr(executor_module, "make_block", used_up_by_ten)
+    async def test_only_the_newest_round_is_built_after_a_build_that_outlasted_others(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             maker = executor(it, tmp_path)
-            for number in range(32):
+            for number in range(32):  # enough to be built in a thread
                 it.mempool.add(register(f"a{number}"))
-            for attempt in range(4):
-                assert await maker.build(1, Round(1, attempt))
-            assert tried == [32, 16, 8, 9, 10, 11, 8]
-            roomy = it.mempool.batch_limits
-            for most in (5, roomy.max_actions):
-                it.mempool.batch_limits = dataclasses.replace(roomy, max_actions=most)
-                assert await maker.build(1, Round(1, 4))
-        assert tried[7:] == [5, 32, 16, 8], "once all have found room, all are tried"
-
-    async def test_blocks_soon_grow_again_after_a_few_actions_that_took_all(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        made, tried = executor_module.make_block, []
-
-        def used_up_at_first(chain: Any, actions: Any, *given: Any, **more: Any) -> Any:
-            tried.append(len(actions))
-            block, batch, execution = made(chain, actions, *given, **more)
-            return block, batch, dataclasses.replace(execution, exhausted=len(tried) <= 5)
-
-        monkeypatch.setattr(executor_module, "make_block", used_up_at_first)
-        async with rig(tmp_path) as it:
-            maker = executor(it, tmp_path)
-            for number in range(32):
-                it.mempool.add(register(f"a{number}"))
-            for attempt in range(7):
-                assert await maker.build(1, Round(1, attempt))
-        assert tried == [32, 16, 8, 4, 2, 1, 2, 3, 4, 8, 16, 32]
+            blocks = await asyncio.gather(*(maker.build(1, Round(1, attempt)) for attempt in range(4)))
+            assert [block is not None for block in blocks] == [True, False, False, True]
 
     async def test_a_chain_that_moves_on_meanwhile_does_no_harm(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

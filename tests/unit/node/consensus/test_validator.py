@@ -336,12 +336,12 @@ class TestTime:
         ahead = world.nodes[name]
         real = executor_module.unix_ms
 
-        build = ahead.node.executor._build
+        build = ahead.node.executor.builder.build
 
         def late(chain: Any, header: Any, *rest: Any) -> Any:
             return build(chain, dataclasses.replace(header, timestamp_ms=real() + 3_600_000), *rest)
 
-        monkeypatch.setattr(ahead.node.executor, "_build", late)
+        monkeypatch.setattr(ahead.node.executor.builder, "build", late)
         other = next(one for one in HONEST if one != name)
         async with world.nodes[other].client() as client:
             await client.submit(registrations(1)[1])

@@ -1,0 +1,86 @@
+"""Omissions: the actions and beats that a proposer could not execute, and the notice that reports them.
+
+A notice is no part of the ledger and changes no result. It lets gateways answer the sender, and it lets the other
+validators stop waiting for a block that will not come.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from agentworld_core.codec import U64, Hash, Id, items_up_to, message
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.ledger.assembly import Failure
+from agentworld_core.ledger.deadline import TIMEOUT_MS
+
+MAX_OMISSIONS = 64
+SET_ASIDE_MS = 60_000
+"""For this long a proposer does not execute an action again that it has set aside."""
+BEAT_RETRY_MS = 10_000
+"""The delay before a postponed beat is tried again."""
+
+
+@message(79, "omission")
+class Omission:
+    """An action or a beat that a proposer has left out of its block, because it could not execute it."""
+
+    action_id: Hash | None  #: the action that was set aside; null: the beat was postponed
+    module_id: Id | None  #: the module that was called last; null: no module was called
+    timed_out: bool  #: true: it exceeded the proposer's time limit; false: it raised an unexpected error
+
+
+@message(80, "omissions")
+class Omissions:
+    """The omissions of one block. They take effect only if the block of the message's author is committed."""
+
+    height: U64  #: the height of that block
+    omissions: Annotated[tuple[Omission, ...], items_up_to(MAX_OMISSIONS)]
+
+
+def omission_of(failure: Failure) -> Omission:
+    """Return the report of a failure for other nodes."""
+    action_id = None if failure.action is None else failure.action.action_id
+    return Omission(action_id, failure.module_id or None, failure.timed_out)
+
+
+def cause_of(omission: Omission) -> str:
+    """Return ``timeout`` or ``error``, the stable word for the cause in errors and metrics."""
+    return "timeout" if omission.timed_out else "error"
+
+
+def describe_omission(omission: Omission, proposer_id: str) -> str:
+    """Return a sentence that names the action or beat, the cause, the module and the validator."""
+    subject = "the beat is postponed" if omission.action_id is None else "the action was set aside"
+    cause = f"took longer than {TIMEOUT_MS / 1000:g} s" if omission.timed_out else "raised an internal error"
+    place = "" if omission.module_id is None else f" in module {omission.module_id}"
+    return f"{subject}: it {cause}{place} on validator {proposer_id}"
+
+
+def remedy_for(omission: Omission, proposer_id: str) -> str:
+    """Return the remedy for the operator of the world."""
+    if omission.timed_out:
+        return "make the rules do less work at once, or give the validators more CPU"
+    return f"see the traceback in the log of {proposer_id}"
+
+
+class SetAside(AgentWorldError):
+    """The leader could not execute the action, and has dropped it. The action has not used its nonce."""
+
+    code = "set_aside"
+    http_status = 422
+
+    def __init__(self, omission: Omission, proposer_id: str):
+        super().__init__(
+            describe_omission(omission, proposer_id),
+            field="action_id",
+            value=omission.action_id,
+            reason=cause_of(omission),
+            remedy=f"{remedy_for(omission, proposer_id)}. The same signed action can be submitted again after "
+            f"{SET_ASIDE_MS // 1000} s, and is executed at most once",
+        )
+        self.module_id = omission.module_id
+
+    def as_dict(self) -> dict[str, object]:
+        """Add the id of the module, if one was called."""
+        document = super().as_dict()
+        return document if self.module_id is None else {**document, "module_id": self.module_id}

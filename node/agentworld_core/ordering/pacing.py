@@ -1,0 +1,81 @@
+"""A proposer's measurements across blocks: how many actions to try next, and whether it is too slow to lead."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from agentworld_core.ledger.assembly import Assembly
+from agentworld_core.ledger.deadline import TARGET_MS
+
+
+class BlockSizer:
+    """The number of actions to try in the next block.
+
+    A trial that is cut has to be repeated. Without an estimate, a busy proposer would execute every block twice.
+    """
+
+    def __init__(self) -> None:
+        self._limit_by_time: int | None = None
+        self._limit_by_cost: int | None = None
+        self._overflowed_at = 0
+
+    @property
+    def limit(self) -> int | None:
+        """The number of actions to try; None for all."""
+        return min(filter(None, (self._limit_by_time, self._limit_by_cost)), default=None)
+
+    def record(self, assembly: Assembly, *, waiting: int) -> None:
+        """Update the estimate from a block that was built while ``waiting`` actions were ready."""
+        count = len(assembly.batch.actions)
+        if not count:
+            return
+        took_all = count >= waiting
+        # The time of a small, quick block is mostly overhead, and would give an estimate that is far too low.
+        is_negligible = took_all and assembly.actions_ms < TARGET_MS // 10
+        self._limit_by_time = None if is_negligible else max(1, count * TARGET_MS // max(assembly.actions_ms, 1))
+        if assembly.overflowed:
+            self._overflowed_at = count + 1
+            self._limit_by_cost = max(1, count * 3 // 4)
+        elif took_all:
+            self._limit_by_cost = None
+        elif self._limit_by_cost is not None and count >= self._limit_by_cost:
+            # Grow slowly near the size that overflowed, and double once the actions have clearly become cheaper.
+            self._limit_by_cost += count if count >= 2 * self._overflowed_at else count // 16 + 1
+
+
+SLOW_BUILD_MS = 300
+MIN_CPU_PERCENT = 20
+"""A build of at least ``SLOW_BUILD_MS`` is slow if the process got less than this share of one CPU core."""
+SLOW_BUILDS = 5
+SLOW_FOR_MS = 20_000
+SLOW_WINDOW_MS = 120_000
+STEP_DOWN_INTERVAL_MS = 300_000
+"""A node steps down at most this often. If all validators are equally slow, a change of leader only costs time."""
+
+
+class SlowLeaderDetector:
+    """Decide when a leader should hand over its lease, because another validator may do better.
+
+    A build counts as slow if it left out an action or the beat, or if the process was starved of CPU. A long build
+    alone does not count: expensive actions take as long on every validator.
+    """
+
+    def __init__(self) -> None:
+        self._slow_at_ms: deque[int] = deque()
+        self._stepped_down_at_ms: int | None = None
+
+    def should_step_down(self, now_ms: int, *, wall_ms: int, cpu_ms: int, failed: bool) -> bool:
+        """Record a finished build, and return whether the leader should step down now."""
+        is_starved = wall_ms >= SLOW_BUILD_MS and cpu_ms * 100 < wall_ms * MIN_CPU_PERCENT
+        if not (failed or is_starved):
+            return False
+        slow_at_ms = self._slow_at_ms
+        slow_at_ms.append(now_ms)
+        while slow_at_ms[0] < now_ms - SLOW_WINDOW_MS:
+            slow_at_ms.popleft()
+        if len(slow_at_ms) < SLOW_BUILDS or now_ms - slow_at_ms[0] < SLOW_FOR_MS:
+            return False
+        if self._stepped_down_at_ms is not None and now_ms < self._stepped_down_at_ms + STEP_DOWN_INTERVAL_MS:
+            return False
+        self._stepped_down_at_ms = now_ms
+        return True

@@ -1,0 +1,148 @@
+"""Block builder: run block assembly for a proposer, and remember its outcome from one block to the next."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+import time
+from collections.abc import Sequence
+
+from agentworld_client.clock import monotonic_ms
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.ledger.assembly import Assembly, assemble_block, time_before_beat
+from agentworld_core.ledger.block import Execution, HeaderInput, reissue_block
+from agentworld_core.ledger.chain import ChainState
+from agentworld_core.ledger.deadline import DEADLINE_MS, Clock
+from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory, Round, WorldBlock
+from agentworld_core.ordering.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, describe_omission, omission_of
+from agentworld_core.ordering.pacing import BlockSizer, SlowLeaderDetector
+from agentworld_core.signing import Ed25519Signer
+from agentworld_core.world.modules.execution import warm_up
+
+log = logging.getLogger(__name__)
+
+SET_ASIDE_KEPT = 4096
+CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.thread_time_ns() // 1_000_000)
+
+
+@dataclass(frozen=True, kw_only=True)
+class BuiltBlock:
+    """A signed block with its batch and execution, and the actions or the beat that were left out of it."""
+
+    block: WorldBlock
+    batch: ActionBatch
+    execution: Execution
+    omissions: tuple[Omission, ...]
+    #: the proposer has been too slow for a while, and should hand over the lease
+    should_step_down: bool = False
+
+
+class BlockBuilder:
+    """Build the blocks of one proposer. ``build`` may run in a worker thread, but only one call at a time."""
+
+    def __init__(self) -> None:
+        self._sizer = BlockSizer()
+        self._detector = SlowLeaderDetector()
+        self._set_aside: dict[str, tuple[int, Omission]] = {}
+        self._slow_block: BuiltBlock | None = None
+        self._actions_first = False
+
+    def build(
+        self,
+        chain: ChainState,
+        header: HeaderInput,
+        actions: Sequence[ActionEnvelope],
+        directory: Directory | None,
+        signer: Ed25519Signer,
+    ) -> BuiltBlock:
+        """Return the next block, with as many of the first ``actions`` as it can hold."""
+        reissued = self._reissue_slow_block(header, directory, signer)
+        if reissued is not None:
+            return reissued
+        if chain.sandbox is not None:
+            warm_up(chain.tree, chain.sandbox)  # compiling a module must not count as the time of an action
+        if self._actions_first and actions:
+            # The last beat left no room for actions. If it is already due again, actions would wait for ever.
+            header = dataclasses.replace(header, timestamp_ms=time_before_beat(chain, header.timestamp_ms))
+        started_ms, started_cpu = monotonic_ms(), time.process_time()
+        actions, skipped = self._skip_set_aside(actions, started_ms)
+        assembly = _assemble(chain, actions[: self._sizer.limit], header, signer, directory)
+        now_ms = monotonic_ms()
+        self._sizer.record(assembly, waiting=len(actions))
+        self._actions_first = assembly.beat_only
+        omissions = (*self._record_failures(assembly, now_ms), *skipped)[:MAX_OMISSIONS]
+        wall_ms, cpu_ms = now_ms - started_ms, int((time.process_time() - started_cpu) * 1000)
+        failed = bool(assembly.failures)
+        built = BuiltBlock(
+            block=assembly.block,
+            batch=assembly.batch,
+            execution=assembly.execution,
+            omissions=omissions,
+            should_step_down=self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failed=failed),
+        )
+        self._slow_block = built if wall_ms > DEADLINE_MS else None
+        return built
+
+    def _reissue_slow_block(
+        self, header: HeaderInput, directory: Directory | None, signer: Ed25519Signer
+    ) -> BuiltBlock | None:
+        """Return the last block for this round, if it was slow to build and is still undecided.
+
+        The block has probably missed its round. Building it again would take as long, and could miss every round.
+        """
+        slow = self._slow_block
+        if slow is None or (slow.block.height, slow.block.key_id) != (header.height, header.key_id):
+            return None
+        if slow.batch.directory != directory:
+            return None
+        block, batch, execution = reissue_block(slow.batch, slow.execution, Round(header.term, header.attempt), signer)
+        return BuiltBlock(block=block, batch=batch, execution=execution, omissions=slow.omissions)
+
+    def _skip_set_aside(
+        self, actions: Sequence[ActionEnvelope], now_ms: int
+    ) -> tuple[Sequence[ActionEnvelope], list[Omission]]:
+        """Return the actions that may be executed, and the omissions of the others.
+
+        An action comes back if its sender submits it again, or if its gateway has missed the notice. It is then
+        reported again without being executed.
+        """
+        if not self._set_aside:
+            return actions, []
+        set_aside = self._set_aside = {key: entry for key, entry in self._set_aside.items() if entry[0] > now_ms}
+        skipped = [set_aside[action.action_id][1] for action in actions if action.action_id in set_aside]
+        return [action for action in actions if action.action_id not in set_aside], skipped
+
+    def _record_failures(self, assembly: Assembly, now_ms: int) -> list[Omission]:
+        omissions = []
+        for failure in assembly.failures:
+            omission = omission_of(failure)
+            omissions.append(omission)
+            description = describe_omission(omission, assembly.block.proposer_id)
+            traceback = None if failure.timed_out else failure.error
+            if (action := failure.action) is None:
+                log.error("%s", description, exc_info=traceback)
+                continue
+            names = action.action_kind, action.action_id, action.actor_id
+            log.error("%s (%s %s of agent %s)", description, *names, exc_info=traceback)
+            self._set_aside[action.action_id] = now_ms + SET_ASIDE_MS, omission
+            if len(self._set_aside) > SET_ASIDE_KEPT:
+                del self._set_aside[next(iter(self._set_aside))]
+        return omissions
+
+
+def _assemble(
+    chain: ChainState,
+    actions: Sequence[ActionEnvelope],
+    header: HeaderInput,
+    signer: Ed25519Signer,
+    directory: Directory | None,
+) -> Assembly:
+    """Assemble a block, without the directory change if the chain refuses it."""
+    try:
+        return assemble_block(chain, actions, header, signer, directory=directory, clock=CLOCK)
+    except AgentWorldError as error:
+        if directory is None or chain.renewal is not None:
+            raise
+        log.warning("directory epoch %d cannot be carried by block %d: %s", directory.epoch, header.height, error)
+        return assemble_block(chain, actions, header, signer, clock=CLOCK)

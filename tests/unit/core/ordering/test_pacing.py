@@ -1,0 +1,56 @@
+"""A proposer sizes its blocks from the previous ones, and steps down only when it is persistently slow."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from agentworld_core.ledger.deadline import TARGET_MS
+from agentworld_core.ordering.pacing import SLOW_FOR_MS, STEP_DOWN_INTERVAL_MS, BlockSizer, SlowLeaderDetector
+
+
+def record(sizer: BlockSizer, count: int, *, waiting: int, ms: int = 0, overflowed: bool = False) -> int | None:
+    assembly = SimpleNamespace(batch=SimpleNamespace(actions=range(count)), actions_ms=ms, overflowed=overflowed)
+    sizer.record(assembly, waiting=waiting)
+    return sizer.limit
+
+
+def test_the_next_block_is_sized_for_the_target_time() -> None:
+    sizer = BlockSizer()
+    assert sizer.limit is None
+    assert record(sizer, 100, waiting=5000, ms=2 * TARGET_MS) == 50
+    assert record(sizer, 50, waiting=5000, ms=TARGET_MS // 5) == 250
+    assert record(sizer, 1, waiting=5000, ms=4 * TARGET_MS) == 1
+    assert record(sizer, 0, waiting=5000) == 1
+    assert record(sizer, 1, waiting=1, ms=5) is None
+
+
+def test_after_an_overflow_blocks_grow_slowly_at_first_and_then_double() -> None:
+    sizer = BlockSizer()
+    limits = [record(sizer, 2, waiting=64, overflowed=True)]
+    while limits[-1] is not None:
+        limits.append(record(sizer, min(limits[-1], 64), waiting=64))
+    assert limits == [1, 2, 3, 4, 5, 6, 12, 24, 48, 96, None]
+
+
+def step_downs(*, every_ms: int, until_ms: int, wall_ms: int, cpu_ms: int, failed: bool = False) -> list[int]:
+    detector = SlowLeaderDetector()
+    return [
+        now_ms
+        for now_ms in range(0, until_ms, every_ms)
+        if detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failed=failed)
+    ]
+
+
+def test_a_starved_leader_steps_down_but_not_again_and_again() -> None:
+    times = step_downs(every_ms=1000, until_ms=400_000, wall_ms=500, cpu_ms=20)
+    assert times == [SLOW_FOR_MS, SLOW_FOR_MS + STEP_DOWN_INTERVAL_MS]
+
+
+def test_a_leader_that_keeps_setting_actions_aside_steps_down() -> None:
+    assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=2000, cpu_ms=2000, failed=True) == [SLOW_FOR_MS]
+
+
+def test_a_busy_leader_and_one_with_rare_or_short_delays_stay() -> None:
+    assert step_downs(every_ms=1000, until_ms=400_000, wall_ms=900, cpu_ms=800) == []
+    assert step_downs(every_ms=60_000, until_ms=4_000_000, wall_ms=900, cpu_ms=10) == []
+    assert step_downs(every_ms=100, until_ms=400_000, wall_ms=80, cpu_ms=2) == []
