@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import time
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from aiohttp import web
 
 from agentworld_client.events import EventFilter, EventKeys
 from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_node.api.connections import connection_of, pieces, write_piece
 from agentworld_node.api.followers import QUIET_SECONDS, BlockText, Follower, Followers
 from agentworld_node.api.limits import (
     MAX_BLOCKS,
@@ -20,9 +22,9 @@ from agentworld_node.api.limits import (
     MAX_FILTER_CHARACTERS,
     MAX_HEIGHT,
     ApiLimits,
-    Unsent,
 )
 from agentworld_node.api.requests import JSON, integer, number, packed, takes_gzip
+from agentworld_node.async_tools import offload
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.node import Node
 
@@ -36,6 +38,13 @@ SEARCHED_TOGETHER = 16 * 1024
 """Blocks whose notes are searched in one step, for which others who read have to wait."""
 MAX_SEARCHED = 1024 * 1024
 """The same for one answer, which a client does not wait for for ever."""
+# Other large responses wait while a list is built. After this time it ends early, and names the height to resume at.
+LIST_SECONDS = 3.0
+# The memory for one kind in a filter: its name, its search key and its entry in the index of followers.
+FILTER_KIND_BYTES = 512
+# zlib's defaults take 260 KiB for each stream, and these settings 46 KiB.
+GZIP_WINDOW_BITS = 13
+GZIP_MEMORY_LEVEL = 4
 
 
 async def answer_events(
@@ -59,12 +68,14 @@ async def answer_events(
         start = height + 1
         if to < start:
             return web.Response(status=204)  # by which a browser knows that it need not connect again
+    connection_of(request).account.charge("handler", FILTER_KIND_BYTES * len(wanted.kinds))
     if as_list:
         with limits.stream(request):
-            return await _list(request, node, start, to, wanted)
-    # A compressor takes five times the memory of all the rest of a stream, and there may be thousands of these.
+            async with limits.large_response(request, is_slow=start < node.ledger.first_height):
+                return await _list(request, node, start, to, wanted)
+    # A compressor takes three times the memory of all the rest of a stream, and there may be thousands of these.
     of_agent = wanted.agent is not None
-    stream = _Stream(request, limits.unsent if of_agent else None, packs=not of_agent and takes_gzip(request))
+    stream = _Stream(request, limits, packs=not of_agent and takes_gzip(request))
     if request.method == "HEAD":
         return stream.response
     with limits.stream(request, of_agent=of_agent):
@@ -85,10 +96,13 @@ async def _list(request: web.Request, node: Node, start: int, to: int, wanted: E
     found: list[bytes] = []
     size, read, height, last = 0, 0, start, min(to, node.ledger.height)
     end = min(last + 1, start + MAX_SEARCHED)
+    deadline = time.monotonic() + LIST_SECONDS
     while height < end and size < MAX_BLOCKS_BYTES and read < MAX_BLOCKS:
         some, height, count = await _read(node, height, end, wanted, most=MAX_BLOCKS - read)
         found += [text for _, text in some]
         size, read = size + sum(len(text) for _, text in some), read + count
+        if time.monotonic() > deadline:
+            break
     following = str(height if height <= last else "null").encode()
     return await packed(request, b'{"blocks":[%b],"next":%b}' % (b",".join(found), following))
 
@@ -139,34 +153,49 @@ def _read_own(
 class _Stream:
     """Answer to one client, compressed where it ``packs``."""
 
-    def __init__(self, request: web.Request, unsent: Unsent | None, *, packs: bool):
-        self.request, self._unsent = request, unsent
+    def __init__(self, request: web.Request, limits: ApiLimits, *, packs: bool):
+        self.request, self.limits = request, limits
+        self.account = connection_of(request).account
         # The second is for nginx, which would hold events back until it has a buffer full of them.
         self.response = web.StreamResponse(headers={"Content-Type": SSE, "X-Accel-Buffering": "no"})
         self._packer = None
         if packs:
             # aiohttp would hold events back, too.
             self.response.headers["Content-Encoding"] = "gzip"
-            self._packer = zlib.compressobj(wbits=16 + zlib.MAX_WBITS)
+            self._packer = zlib.compressobj(wbits=16 + GZIP_WINDOW_BITS, memLevel=GZIP_MEMORY_LEVEL)
         self._written = 0.0
         self._passed = 0
 
     async def write(self, text: bytes) -> None:
         """Sends something at once. It waits for a slow client, which thereby holds up only itself."""
         if self._packer is not None:
-            text = await asyncio.to_thread(_pack, self._packer, text)
-        if self._unsent is not None and self.request.transport is not None:
-            self._unsent.add(self.request.transport, len(text))
-        await self.response.write(text)
+            text = await offload(len(text), _pack, self._packer, text)
+        await write_piece(self.request, self.response, text)
         self._written = asyncio.get_running_loop().time()
 
-    async def send(self, blocks: Sequence[tuple[int, bytes]], *, passed: int) -> None:
-        """Sends blocks, or a sign of life with the height up to which nothing else is wanted."""
+    async def send(self, blocks: list[tuple[int, bytes]], *, passed: int) -> None:
+        """Send blocks, or a keep-alive with the height up to which nothing else is wanted.
+
+        The blocks must be retained in the account. They are released and removed from the list once they are sent.
+        """
         self._passed = max(self._passed, passed, *(height for height, _ in blocks))
-        if blocks:
-            await self.write(b"".join(b"id: %d\nevent: block\ndata: %b\n\n" % pair for pair in blocks))
-        else:
+        if not blocks:
             await self.keep_alive()
+            return
+        try:
+            for piece in pieces(_frames(blocks)):
+                await self.write(piece)
+        finally:
+            self.account.release(len(blocks))
+            blocks.clear()
+
+    async def read(self, node: Node, start: int, end: int, wanted: EventFilter) -> tuple[list[tuple[int, bytes]], int]:
+        """Read and retain the next few wanted blocks before ``end``. Return them and the height to resume at."""
+        async with self.limits.large_response(self.request, is_slow=start < node.ledger.first_height):
+            blocks, next_height, _ = await _read(node, start, end, wanted)
+            for _, text in blocks:
+                self.account.retain(text)
+            return blocks, next_height
 
     def is_closed(self) -> bool:
         """True once the client has left, which aiohttp does not report."""
@@ -185,6 +214,11 @@ class _Stream:
             await self.response.write(self._packer.flush())
 
 
+def _frames(blocks: Sequence[tuple[int, bytes]]) -> Iterator[bytes]:
+    for height, text in blocks:
+        yield from (b"id: %d\nevent: block\ndata: " % height, text, b"\n\n")
+
+
 def _pack(packer: Any, text: bytes) -> bytes:
     return bytes(packer.compress(text) + packer.flush(zlib.Z_SYNC_FLUSH))
 
@@ -197,10 +231,11 @@ async def _stream_blocks(
         await stream.keep_alive(quiet_seconds=0)
     while height <= to and not node.stopping.is_set() and not stream.is_closed():
         if height <= followers.height:
-            some, height, _ = await _read(node, height, min(to, followers.height) + 1, wanted)
+            some, height = await stream.read(node, height, min(to, followers.height) + 1, wanted)
             await stream.send(some, passed=height - 1)
             continue
-        follower = Follower(wanted, height, to, stream.is_closed)
+        follower = Follower(wanted, height, to, try_retain=stream.account.try_retain)
+        connection_of(stream.request).on_lost = follower.wake
         with followers.wait(follower):
             while follower.next <= to and not follower.is_behind and not node.stopping.is_set():
                 await follower.news.wait()

@@ -21,6 +21,8 @@ QUIET_SECONDS = 15
 """After which a follower is woken for a sign of life."""
 MAX_WAITING_BYTES = 1024 * 1024
 """Of blocks for one follower; who is further behind reads them anew."""
+# The texts of a block are cached up to this size, so that followers with the same events share one.
+MAX_CACHED_BYTES = 8 * 1024 * 1024
 TOGETHER = 256
 """Followers who are told of a block in one step, for which all else has to wait."""
 
@@ -42,14 +44,17 @@ class BlockText:
             self._outcomes_of[outcome["id"]].append(place)
         self._parts: dict[int, str] = {}
         self._whole: dict[EventFilter, bytes | None] = {}
+        self._cached_bytes = 0
 
     def of(self, wanted: EventFilter) -> bytes | None:
         """Returns it with the wanted events and the actions that caused them, None when it has no such events."""
-        if wanted.agent is not None:  # others seldom want the same
-            return self._of(wanted)
-        if wanted not in self._whole:
-            self._whole[wanted] = self._of(wanted)
-        return self._whole[wanted]
+        if wanted in self._whole:
+            return self._whole[wanted]
+        text = self._of(wanted)
+        if self._cached_bytes < MAX_CACHED_BYTES or wanted == EVERYTHING:
+            self._whole[wanted] = text
+            self._cached_bytes += len(text or b"")
+        return text
 
     def _of(self, wanted: EventFilter) -> bytes | None:
         events: Iterable[int] = range(len(self._events))
@@ -77,8 +82,9 @@ class BlockText:
 class Follower:
     """One who waits, with what there is to send: ``news`` is set when there is some, and now and then without."""
 
-    def __init__(self, wanted: EventFilter, start: int, to: int, has_left: Callable[[], bool]):
-        self.wanted, self.next, self.to, self.has_left = wanted, start, to, has_left
+    def __init__(self, wanted: EventFilter, start: int, to: int, *, try_retain: Callable[[bytes], bool]):
+        self.wanted, self.next, self.to = wanted, start, to
+        self._try_retain = try_retain
         self.found: list[tuple[int, bytes]] = []
         self.is_sending = self.is_behind = False
         """True while it waits for its client, and when it has to read for itself from ``next`` on."""
@@ -92,10 +98,13 @@ class Follower:
         is_stalled = self.is_sending and self.wanted.agent is not None  # nothing is kept for thousands of these
         if block is None or is_stalled or sum(len(text) for _, text in self.found) > MAX_WAITING_BYTES:
             self.is_behind = True
+        elif (text := block.of(self.wanted)) is None:
+            self.next = height + 1
+        elif self._try_retain(text):
+            self.next = height + 1
+            self.found.append((height, text))
         else:
-            self.next, text = height + 1, block.of(self.wanted)
-            if text is not None:
-                self.found.append((height, text))
+            self.is_behind = True  # the memory budget is full, so the stream reads the block when there is room
         if self.is_behind or self.found or height >= self.to:
             self.wake()
 
@@ -163,6 +172,7 @@ class Followers:
                 follower.take(height, block)
                 if number % TOGETHER == 0:
                     await asyncio.sleep(0)
+            del block, told  # or they would stay in memory until the next block
 
     def _read(self, height: int) -> BlockText:
         block = BlockText(self._ledger.block_events(height))
@@ -171,11 +181,11 @@ class Followers:
         return block
 
     async def watch(self) -> None:
-        """Wakes those who have left, or have heard nothing for long, until it is cancelled."""
+        """Wake the followers that are due for a keep-alive, until cancelled."""
         while True:
             await rest(LOOK_SECONDS)
             # Some time after it was woken it was sent something.
             quiet = time.monotonic() - QUIET_SECONDS - LOOK_SECONDS
             for follower in self._all():
-                if follower.woken < quiet or follower.has_left():
+                if follower.woken < quiet:
                     follower.wake()

@@ -216,7 +216,8 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
     try:
         return await handler(request)
     except AgentWorldError as error:
-        return _answer(error)
+        # The traceback may be part of a reference cycle, which would keep the request body in memory.
+        return _answer(error.with_traceback(None))
     except web.HTTPRequestEntityTooLarge:
         remedy = f"send at most {request.client_max_size} bytes"
         return _answer(TooLarge("has more bytes than are taken", field="body", remedy=remedy))

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -38,6 +40,7 @@ from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.alerts import Alerts
 from agentworld_node.alerts.sinks import document_of
 from agentworld_node.api import requests
+from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
 from agentworld_node.api.events import SSE, answer_events, block_events
 from agentworld_node.api.followers import Followers
 from agentworld_node.api.hosts import check_host
@@ -71,7 +74,7 @@ from agentworld_node.api.requests import (
     openapi_document,
     packed,
 )
-from agentworld_node.async_tools import offload
+from agentworld_node.async_tools import SMALL_BYTES
 from agentworld_node.consensus.board import BYTES_PER_KEY
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
 from agentworld_node.ledger.state_view import Moment
@@ -84,6 +87,8 @@ log = logging.getLogger(__name__)
 
 MAX_ENTRIES = MAX_BLOCKS
 MAX_ENTRIES_BYTES = 1024 * 1024
+# The memory that a request holds for each submitted action besides its bytes: the decoded fields and the result.
+SUBMITTED_ACTION_BYTES = 1024
 KEEPALIVE_SECONDS = 620.0
 """How long a quiet connection may wait for another request: longer than at load balancers, which keep it for 600 s."""
 LAST_SECONDS = 1.0
@@ -96,9 +101,9 @@ LIMITS: web.AppKey[ApiLimits] = web.AppKey("limits", ApiLimits)
 RATES: web.AppKey[ClientRates] = web.AppKey("rates", ClientRates)
 
 
-def http_server(node: Node) -> web.AppRunner:
+def http_server(node: Node) -> BoundedRunner:
     """Returns the HTTP server of a node, which the node starts and stops."""
-    return web.AppRunner(
+    return BoundedRunner(
         build_app(node),
         access_log=None,
         logger=server_log(node.metrics),
@@ -112,7 +117,8 @@ def build_app(node: Node) -> web.Application:
     # Probes and scrapers may add parameters of their own to the other paths.
     strict = {each.route.handler: each.query for each in OPERATIONS if each.path.startswith(("/v1/", "/control/"))}
     names = check_host(node.config.http_host, node.settings_file)
-    app = web.Application(middlewares=[errors_as_json, names, check_query(strict)], client_max_size=MAX_BODY_BYTES)
+    middlewares = [bounded_memory, errors_as_json, names, check_query(strict)]
+    app = web.Application(middlewares=middlewares, client_max_size=MAX_BODY_BYTES)
     app[NODE] = node
     app[REPORTER] = StatusReporter(node)
     app[LIMITS] = ApiLimits()
@@ -146,8 +152,11 @@ async def submit(request: web.Request) -> web.Response:
         raise InvalidField("must be pooled or committed", field="wait", value=wait)
     timeout = integer(request, "timeout_s", 30, 1, MAX_WAIT_SECONDS)
     rates.enter(client)
+    connection = connection_of(request)
     body = await request.app[LIMITS].body(request)
-    actions, several = await offload(len(body), _actions, kind, body)
+    actions, several = await request.app[LIMITS].decode(request, body, partial(_actions, kind))
+    del body
+    connection.account.charge("handler", SUBMITTED_ACTION_BYTES * len(actions))
     if node.held.is_local and not node.config.only_observes and not _are_of_governance(node, actions):
         await node.held.let_in()
     admitted, refused = rates.admit(client, actions)
@@ -155,7 +164,8 @@ async def submit(request: web.Request) -> web.Response:
     if node.ledger.first_height > 1:
         results = [await _with_earlier(node, *pair) for pair in zip(admitted, results, strict=True)]
     if wait == "committed":
-        results = await node.gateway.wait_committed(results, seconds=timeout)
+        async with connection.while_connected():
+            results = await node.gateway.wait_committed(results, seconds=timeout)
     if several:
         return web.json_response({"results": [_result(result) for result in (*results, *refused)]})
     result = results[0]
@@ -220,9 +230,12 @@ async def receipt(request: web.Request) -> web.Response:
             raise
         found = earlier
     answer = _receipt_document(found)
-    if full:
+    if not full:
+        return web.json_response(answer)
+    is_remote = isinstance(found, Receipt) and found.height < node.ledger.first_height
+    async with request.app[LIMITS].large_response(request, is_slow=is_remote):
         answer |= {"action": _signed(found.action)} if isinstance(found, Waiting) else await _whole(node, found)
-    return web.json_response(answer)
+        return web.json_response(answer)
 
 
 async def _whole(node: Node, receipt: Receipt) -> dict[str, Any]:
@@ -264,7 +277,8 @@ async def head(request: web.Request) -> web.Response:
 async def genesis(request: web.Request) -> web.Response:
     """Returns the genesis document; its hash is the ETag."""
     ledger = request.app[NODE].ledger
-    response = _answer(request, ledger.genesis, genesis_hash=ledger.genesis_hash)
+    async with request.app[LIMITS].large_response(request):
+        response = _answer(request, ledger.genesis, genesis_hash=ledger.genesis_hash)
     response.headers["ETag"] = f'"{ledger.genesis_hash}"'
     return response
 
@@ -274,10 +288,11 @@ async def blocks(request: web.Request) -> web.Response:
     start = integer(request, "from", 1, 1, MAX_HEIGHT)
     limit = integer(request, "limit", 64, 1, MAX_BLOCKS)
     ledger = request.app[NODE].ledger
-    if start < ledger.first_height:
-        body = encode(Blocks(await request.app[NODE].history.blocks(start, limit=limit)))
-    else:
-        body = await asyncio.to_thread(ledger.encoded_blocks, start, limit=limit, max_bytes=MAX_BLOCKS_BYTES)
+    async with request.app[LIMITS].large_response(request, is_slow=start < ledger.first_height):
+        if start < ledger.first_height:
+            body = encode(Blocks(await request.app[NODE].history.blocks(start, limit=limit)))
+        else:
+            body = await asyncio.to_thread(ledger.encoded_blocks, start, limit=limit, max_bytes=MAX_BLOCKS_BYTES)
     return web.Response(body=body, content_type=requests.CBOR)
 
 
@@ -290,7 +305,10 @@ async def block(request: web.Request) -> web.Response:
         height = await history.height_of(name)
     if height is None and not is_hash(name):
         raise InvalidField("must be a height or a block hash", field="block", value=name)
-    bundle = None if height is None else await _bundle(request.app[NODE], height)
+    bundle = None
+    if height is not None:
+        async with request.app[LIMITS].large_response(request, is_slow=height < ledger.first_height):
+            bundle = await _bundle(request.app[NODE], height)
     if bundle is None:
         raise NotFound("this node has no such block", field="block", value=name)
     return _answer(request, bundle)
@@ -394,7 +412,10 @@ async def state(request: web.Request) -> web.Response:
     It is that of the newest block, or of ``height``.
     """
     key, proof = request.match_info["key"], flag(request, "proof")
-    answer = (await _moment(request)).read(key, proof=proof)
+    is_past = _may_need_past_state(request)
+    is_large = len(request.app[NODE].ledger.chain.tree.get(key.encode()) or b"") > SMALL_BYTES
+    async with request.app[LIMITS].large_response(request, is_slow=is_past) if is_past or is_large else nullcontext():
+        answer = (await _moment(request)).read(key, proof=proof)
     if not answer["found"] and "proof" not in answer:
         raise NotFound("the state has no such key", field="key", value=key, remedy="?proof=1 proves that")
     return web.json_response(answer)
@@ -411,20 +432,26 @@ async def state_entries(request: web.Request) -> web.Response:
         if len(text.encode()) > MAX_KEY_BYTES:
             raise InvalidField(f"must be at most {MAX_KEY_BYTES} bytes", field=name, value=text)
     limit = integer(request, "limit", 64, 1, MAX_STATE_ENTRIES)
-    since = await _moment(request, "since") if "since" in request.query else None  # from which the other is near
-    moment = await _moment(request)
-    found = await asyncio.to_thread(
-        moment.entries, prefix, after=after, limit=limit, max_bytes=MAX_ENTRIES_BYTES, since=since
-    )
-    if found["next"] is not None:
-        request.app[NODE].past_states.keep(moment)
-    return await packed(request, await asyncio.to_thread(lambda: json.dumps(found).encode()))
+    async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
+        since = await _moment(request, "since") if "since" in request.query else None  # from which the other is near
+        moment = await _moment(request)
+        found = await asyncio.to_thread(
+            moment.entries, prefix, after=after, limit=limit, max_bytes=MAX_ENTRIES_BYTES, since=since
+        )
+        if found["next"] is not None:
+            request.app[NODE].past_states.keep(moment)
+        return await packed(request, await asyncio.to_thread(lambda: json.dumps(found).encode()))
 
 
 async def description(request: web.Request) -> web.Response:
     """Returns what can be done in the world: payloads of actions as JSON Schema, and events and tables of modules."""
-    moment = await _moment(request)
-    return await packed(request, await asyncio.to_thread(lambda: json.dumps(moment.description()).encode()))
+    async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
+        moment = await _moment(request)
+        return await packed(request, await asyncio.to_thread(lambda: json.dumps(moment.description()).encode()))
+
+
+def _may_need_past_state(request: web.Request) -> bool:
+    return "height" in request.query or "since" in request.query
 
 
 async def _moment(request: web.Request, name: str = "height") -> Moment:
@@ -444,11 +471,13 @@ async def blob(request: web.Request) -> web.Response:
     content_hash = check_hash(request.match_info["hash"], field="hash")
     node = request.app[NODE]
     try:
-        data = await asyncio.to_thread(node.ledger.blob, content_hash)
+        async with request.app[LIMITS].large_response(request):
+            data = await asyncio.to_thread(node.ledger.blob, content_hash)
     except BlobNotFound:
         if node.ledger.first_height == 1 and node.ledger.executes:
             raise
-        data = await node.history.blob(content_hash)
+        async with request.app[LIMITS].large_response(request, is_slow=True):
+            data = await node.history.blob(content_hash)
     # What a hash names never changes.
     headers = {"Cache-Control": "public, max-age=31536000, immutable"}
     return web.Response(body=data, content_type="application/octet-stream", headers=headers)

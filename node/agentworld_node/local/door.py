@@ -16,6 +16,14 @@ import aiohttp
 from aiohttp import web
 
 from agentworld_core.errors import NotAvailable, Unauthorized
+from agentworld_node.api.connections import (
+    READ_BUFFER_BYTES,
+    BoundedRunner,
+    bounded_memory,
+    connection_of,
+    pieces,
+    write_piece,
+)
 from agentworld_node.api.limits import MAX_BODY_BYTES, ApiLimits, Readers, server_log, while_serving
 from agentworld_node.api.requests import errors_as_json
 
@@ -23,6 +31,8 @@ GUESTS = "127.0.0.2"
 """Where guests come from for the gateway: what it allows one address, they cannot take from programs of the host.
 Only Linux has this address by itself."""
 YEAR_SECONDS = 365 * 24 * 3600
+# While a guest does not read, the connection to the gateway buffers up to one read from its socket.
+UPSTREAM_BUFFER_BYTES = 256 * 1024 + 2 * READ_BUFFER_BYTES
 
 _LINK = re.compile(r"/invite/(?P<secret>[^/.]*)[^/]*(?P<path>/.*)?")
 _TO_LOOK = re.compile(
@@ -44,13 +54,17 @@ class Door:
         self._limits, readers = ApiLimits(), Readers()
         connector = aiohttp.TCPConnector(limit=0, local_addr=(GUESTS, 0) if sys.platform == "linux" else None)
         self._session = aiohttp.ClientSession(
-            connector=connector, auto_decompress=False, timeout=aiohttp.ClientTimeout(), skip_auto_headers=_PASSED
+            connector=connector,
+            auto_decompress=False,
+            timeout=aiohttp.ClientTimeout(),
+            skip_auto_headers=_PASSED,
+            read_bufsize=READ_BUFFER_BYTES,
         )
-        app = web.Application(middlewares=[errors_as_json], client_max_size=MAX_BODY_BYTES)
+        app = web.Application(middlewares=[bounded_memory, errors_as_json], client_max_size=MAX_BODY_BYTES)
         app.router.add_route("*", "/{path:.*}", self._answer)
         app.on_response_prepare.append(readers.note)
         app.cleanup_ctx.append(while_serving(readers.watch))
-        self._runner = web.AppRunner(
+        self._runner = BoundedRunner(
             app, access_log=None, logger=server_log(), shutdown_timeout=0.1, handler_cancellation=True
         )
 
@@ -100,8 +114,13 @@ class Door:
                 answer.headers.update({"Agentworld-May": may, "Cache-Control": "no-store"})
                 answer.headers.popall("Transfer-Encoding", None)
                 await answer.prepare(request)
-                async for piece in said.content.iter_any():
-                    await answer.write(piece)
+                account = connection_of(request).account
+                async for data in said.content.iter_any():
+                    account.charge("handler", len(data) + UPSTREAM_BUFFER_BYTES)
+                    for piece in pieces([data]):
+                        await write_piece(request, answer, piece)
+                    data = piece = b""  # noqa: PLW2901 (a quiet stream would keep both)
+                    account.charge("handler", 0)
         except aiohttp.ClientError as error:
             if not answer.prepared:
                 raise NotAvailable("the gateway does not answer", remedy="try again in some seconds") from error

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import socket
 import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,7 @@ import pytest
 
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.api import events, followers, limits
+from agentworld_node.api import events, followers
 from agentworld_node.api.followers import BlockText
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.core.ledger.chains import Chain
@@ -24,7 +23,7 @@ from tests.unit.node.api.test_looking import walk
 from tests.unit.node.api.test_server import Http, committed, http
 from tests.unit.node.ledger.test_window import grow, opened
 from tests.unit.node.material import agent
-from tests.unit.node.running import PATIENCE, RunningNode, eventually
+from tests.unit.node.running import PATIENCE, RunningNode
 
 __all__ = ["http"]
 
@@ -133,14 +132,14 @@ def test_events_of_modules_are_found_by_the_names_that_these_give() -> None:
 
 
 def test_who_is_slow_gets_no_block_behind_the_last_that_he_wants() -> None:
-    follower = followers.Follower(EventFilter(), 1, 2, lambda: False)
+    follower = followers.Follower(EventFilter(), 1, 2, try_retain=lambda _text: True)
     for height in (1, 2, 3):
         follower.take(height, BlockText({"height": height, "outcomes": [], "events": []}))
     assert [height for height, _ in follower.found] == [1, 2]
 
 
 def test_nothing_is_kept_for_an_agent_whose_client_takes_nothing() -> None:
-    follower = followers.Follower(EventFilter((), "ada"), 1, 9, lambda: False)
+    follower = followers.Follower(EventFilter((), "ada"), 1, 9, try_retain=lambda _text: True)
     follower.is_sending = True
     moved = {"event_id": 1, "tick": 1, "caused_by": "", "kind": "agent.moved", "payload": {"agent_id": "ada"}}
     follower.take(1, BlockText({"height": 1, "outcomes": [], "events": [moved]}))
@@ -148,33 +147,6 @@ def test_nothing_is_kept_for_an_agent_whose_client_takes_nothing() -> None:
 
 
 class TestWaiting:
-    async def test_stalled_streams_of_agents_share_a_bound_and_who_reads_stays(
-        self, http: Http, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        transports, add = set(), limits.Unsent.add
-
-        def adding(unsent, transport, size):
-            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
-            transports.add(transport)
-            add(unsent, transport, size)
-
-        monkeypatch.setattr(limits.Unsent, "add", adding)
-        monkeypatch.setattr(limits, "MAX_UNSENT_BYTES", 300_000)
-        bob = agent("bob")
-        await committed(http, bob.act("agent.register", {"position": [0, 0]}))
-        with ExitStack() as stack:
-            for _ in range(10):
-                stalled = stack.enter_context(socket.socket())
-                stalled.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
-                stalled.connect(("127.0.0.1", int(http.url.rpartition(":")[2])))
-                stalled.sendall(b"GET /v1/events?from=1&agent=bob HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            await eventually(lambda: len(transports) == 10)
-            reading = asyncio.create_task(self.follow(http, "from=2&to=9&agent=bob"))
-            for number in range(8):
-                await committed(http, bob.act("object.create", {"object_id": f"o{number}", "data": "x" * 16_000}))
-            assert [block["height"] for block in await reading] == [*range(2, 10)]
-            assert 0 < sum(one.get_write_buffer_size() for one in transports if not one.is_closing()) < 310_000
-
     async def test_a_stream_of_an_agent_holds_no_memory_for_compression(self, http: Http) -> None:
         for query, encoding in (("", "gzip"), ("?agent=ada", None)):
             async with http.session.get(f"{http.url}/v1/events{query}", headers={"Accept-Encoding": "gzip"}) as answer:

@@ -1,0 +1,222 @@
+"""One memory budget for all data that an HTTP server holds for its clients.
+
+Requests, request bodies and unsent responses are charged to the account of their connection. Two rules keep the sum
+bounded without locking out the clients that do read:
+
+1. Backpressure. A large response is built, and a large body is read, only while the budget has room. To make room, the
+   connections that have stalled are closed.
+2. A hard limit. Some data cannot wait, such as request headers that have already arrived. When it takes the sum too far
+   above the budget, connections are closed immediately, the stalled ones first.
+
+No connection is closed while there is room, however slow its client is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable
+
+from agentworld_core.dataclass import dataclass
+
+BUDGET_BYTES = 32 * 1024 * 1024
+# The hard limit is this far above the budget.
+OVERDRAFT_BYTES = 16 * 1024 * 1024
+# The headers of an ordinary request are part of the fixed cost of a connection, which the connection limit bounds.
+FREE_BYTES = 4 * 1024
+# While the budget is full, a client must read or send something this often, and finish within HOLD_SECONDS. Without the
+# second rule, a few clients that read very slowly could occupy the budget for ever.
+STALL_SECONDS = 1.0
+HOLD_SECONDS = 10.0
+POLL_SECONDS = 0.05
+LARGE_BYTES = 1024 * 1024
+
+
+@dataclass(eq=False, kw_only=True)
+class _Buffer:
+    """Response data that one or more connections have yet to send. It is charged once, to the first address."""
+
+    data: bytes
+    address: str
+    references: int = 0
+
+
+class Account:
+    """The memory that one connection holds."""
+
+    def __init__(self, budget: MemoryBudget, *, address: str, disconnect: Callable[[], None]):
+        self.address = address
+        self.disconnect = disconnect
+        self.waits_for_client = True
+        self.progress_at = self.holding_since = time.monotonic()
+        self.charged_bytes = 0
+        self._budget = budget
+        self._sizes: dict[str, int] = {}
+        self._buffers: list[bytes] = []
+        self._is_closed = False
+
+    @property
+    def size(self) -> int:
+        """The charged bytes, including the full size of buffers that are shared with other connections."""
+        return self.charged_bytes + sum(map(len, self._buffers))
+
+    def is_stalled(self, now: float) -> bool:
+        """Return whether the server has waited too long for the client to read or send."""
+        return self.waits_for_client and now - self.progress_at >= STALL_SECONDS
+
+    def charge(self, purpose: str, size: int) -> None:
+        """Set the number of bytes held for a purpose. This may close connections, including this one."""
+        if self._is_closed or self._sizes.get(purpose, 0) == size:
+            return
+        self._sizes[purpose] = size
+        previous_bytes = self.charged_bytes
+        self.charged_bytes = max(0, sum(self._sizes.values()) - FREE_BYTES)
+        if self.charged_bytes != previous_bytes:
+            self._budget.add(self.address, self.charged_bytes - previous_bytes)
+            self._update()
+
+    def retain(self, data: bytes) -> None:
+        """Charge response data until it is released. This may close connections, including this one."""
+        if not self._is_closed:
+            self._buffers.append(data)
+            self._budget.add_reference(data, self.address)
+            self._update()
+
+    def try_retain(self, data: bytes) -> bool:
+        """Retain response data if it is small, is held already, or the budget has room. Return whether it was."""
+        fits = len(data) <= FREE_BYTES or self._budget.holds(data) or self._budget.has_room()
+        if fits:
+            self.retain(data)
+        return fits
+
+    def release(self, count: int) -> None:
+        """Release the oldest ``count`` buffers, which have been sent."""
+        for data in self._buffers[:count]:
+            self._budget.remove_reference(data)
+        del self._buffers[:count]
+        self._update()
+
+    def release_all(self) -> None:
+        """Release all buffers."""
+        if self._buffers:
+            self.release(len(self._buffers))
+
+    def close(self) -> None:
+        """Release everything, and ignore later charges."""
+        self._is_closed = True
+        self._budget.add(self.address, -self.charged_bytes)
+        self.charged_bytes = 0
+        self.release(len(self._buffers))
+
+    def _update(self) -> None:
+        holders = self._budget.holders
+        if not self.charged_bytes and not self._buffers:
+            holders.discard(self)
+            return
+        if self not in holders:
+            holders.add(self)
+            self.progress_at = self.holding_since = time.monotonic()
+        self._budget.enforce_hard_limit()
+
+
+class MemoryBudget:
+    """The sum of all accounts of one server."""
+
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        self.holders: set[Account] = set()
+        # The memory of a closed connection is freed only in a later iteration of the event loop.
+        self._closing_bytes = 0
+        self._bytes_by_address = Counter[str]()
+        self._buffers: dict[int, _Buffer] = {}
+        self._large_sizes: list[int] = []
+        self._room_queue = asyncio.Lock()
+
+    def add(self, address: str, size: int) -> None:
+        """Add a positive or negative number of bytes to the totals."""
+        self.total_bytes += size
+        self._bytes_by_address[address] += size
+        if not self._bytes_by_address[address]:
+            del self._bytes_by_address[address]
+
+    def holds(self, data: bytes) -> bool:
+        """Return whether a connection has retained this very object."""
+        return id(data) in self._buffers
+
+    def add_reference(self, data: bytes, address: str) -> None:
+        """Charge a buffer, unless another connection holds it already."""
+        if not self.holds(data):
+            self._buffers[id(data)] = _Buffer(data=data, address=address)
+            self.add(address, len(data))
+            if len(data) > LARGE_BYTES:
+                self._large_sizes.append(len(data))
+        self._buffers[id(data)].references += 1
+
+    def remove_reference(self, data: bytes) -> None:
+        """Release a buffer, unless another connection still holds it."""
+        buffer = self._buffers[id(data)]
+        buffer.references -= 1
+        if not buffer.references:
+            del self._buffers[id(data)]
+            self.add(buffer.address, -len(data))
+            if len(data) > LARGE_BYTES:
+                self._large_sizes.remove(len(data))
+
+    def has_room(self, address: str | None = None) -> bool:
+        """Return whether the budget has room, or the half of it that one address may use."""
+        if address is None:
+            return self._without_largest(self.total_bytes) < BUDGET_BYTES
+        return self._without_largest(self._bytes_by_address[address]) < BUDGET_BYTES // 2
+
+    def is_exhausted(self) -> bool:
+        """Return whether so much memory has yet to be freed that no large input can be accepted right now."""
+        return self._closing_bytes > OVERDRAFT_BYTES
+
+    async def make_room(self, address: str | None = None) -> None:
+        """Wait until ``has_room`` is true, and meanwhile close the connections that are overdue."""
+        if address is not None:
+            await self._evict_until_room(address)
+            return
+        # First come, first served. Otherwise a flood of request bodies would take the room before any response.
+        async with self._room_queue:
+            await self._evict_until_room(None)
+
+    async def _evict_until_room(self, address: str | None) -> None:
+        while not self.has_room(address):
+            now = time.monotonic()
+            overdue = [
+                account
+                for account in self.holders
+                if address in (None, account.address)
+                and (account.is_stalled(now) or now - account.holding_since >= HOLD_SECONDS)
+            ]
+            self._evict(overdue, until=lambda: self.has_room(address))
+            # We also yield after an eviction, so that the memory is freed before the caller allocates more.
+            await asyncio.sleep(0 if self.has_room(address) else POLL_SECONDS)
+
+    def enforce_hard_limit(self) -> None:
+        """Close connections until the budget has room, if the total is above the hard limit."""
+        if self._without_largest(self.total_bytes) > BUDGET_BYTES + OVERDRAFT_BYTES:
+            self._evict(list(self.holders), until=self.has_room)
+
+    def _without_largest(self, size: int) -> int:
+        # A single response, such as a blob, may be larger than the whole budget. If it counted, it could never be sent.
+        return size - max(self._large_sizes, default=0)
+
+    def _evict(self, candidates: list[Account], *, until: Callable[[], bool]) -> None:
+        now = time.monotonic()
+        # A client that is reading has just made progress, so it comes last even if its response is the largest.
+        candidates.sort(key=lambda account: account.size * (now - account.progress_at), reverse=True)
+        previous_bytes = self.total_bytes
+        for account in candidates:
+            if until():
+                break
+            account.close()
+            account.disconnect()
+        if freed_bytes := previous_bytes - self.total_bytes:
+            self._closing_bytes += freed_bytes
+            asyncio.get_running_loop().call_soon(self._note_freed, freed_bytes)
+
+    def _note_freed(self, size: int) -> None:
+        self._closing_bytes -= size
