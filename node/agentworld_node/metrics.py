@@ -22,6 +22,16 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_blocks_committed_total": ("counter", "Committed blocks"),
     "agentworld_actions_refused_total": ("counter", "Submitted actions refused, by code"),
     "agentworld_actions_expired_total": ("counter", "Actions that waited longer than mempool.expiry"),
+    "agentworld_actions_set_aside_total": (
+        "counter",
+        "Actions that this node set aside as the proposer, by module and cause (timeout or error)",
+    ),
+    "agentworld_beats_postponed_total": (
+        "counter",
+        "Times that this node postponed a beat as the proposer, by module and cause (timeout or error)",
+    ),
+    "agentworld_beat_postponed": ("gauge", "1 while the next beat is postponed because it cannot be executed"),
+    "agentworld_writer_step_downs_total": ("counter", "Times that this node released the lease for being too slow"),
     "agentworld_messages_refused_total": ("counter", "Network messages refused, by topic and code"),
     "agentworld_http_malformed_total": ("counter", "Connections closed because their request was not HTTP"),
     "agentworld_votes_signed_total": ("counter", "Votes that this node signed"),

@@ -75,6 +75,8 @@ class StatusReporter:
             regaining=node.last_copy.may_help and sync.lost_blocks,
             network_height=sync.network_height,
             progress=node.progress.verdict(),
+            beat_problem=node.omissions.beat_problem,
+            action_problem=node.omissions.action_problem,
             mempool_actions=len(node.mempool),
             connected_peers=tuple(node.network.connected()),
             expected_peers=len(node.peers_file.content),
@@ -235,6 +237,7 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_pruned_height", lambda: node.pruned.height)
     gauge("agentworld_pruning_suspended", lambda: int(bool(node.bucket.pruning_problem)))
     gauge("agentworld_spare_votes", lambda: _spare_votes(node))
+    gauge("agentworld_beat_postponed", lambda: int(node.executor.beat.is_postponed))
     gauge("agentworld_stalled", lambda: int(node.progress.verdict().stalled))
     node.metrics.table("agentworld_network_total", "name", node.network.counters)
     if node.alerts is not None:

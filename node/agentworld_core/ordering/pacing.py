@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 
-from agentworld_core.ledger.assembly import Assembly
+from agentworld_core.ledger.assembly import Assembly, Failure
 from agentworld_core.ledger.deadline import TARGET_MS
+from agentworld_core.world.modules.sandbox import SandboxFault
 
 
 class BlockSizer:
@@ -57,23 +59,25 @@ class SlowLeaderDetector:
     """Decide when a leader should hand over its lease, because another validator may do better.
 
     A build counts as slow if it left out an action or the beat, or if the process was starved of CPU. A long build
-    alone does not count: expensive actions take as long on every validator.
+    alone does not count: expensive actions take as long on every validator. After a fault of its sandbox the leader
+    steps down immediately, because it would otherwise set aside action after action that other validators can execute.
     """
 
     def __init__(self) -> None:
         self._slow_at_ms: deque[int] = deque()
         self._stepped_down_at_ms: int | None = None
 
-    def should_step_down(self, now_ms: int, *, wall_ms: int, cpu_ms: int, failed: bool) -> bool:
+    def should_step_down(self, now_ms: int, *, wall_ms: int, cpu_ms: int, failures: Sequence[Failure]) -> bool:
         """Record a finished build, and return whether the leader should step down now."""
         is_starved = wall_ms >= SLOW_BUILD_MS and cpu_ms * 100 < wall_ms * MIN_CPU_PERCENT
-        if not (failed or is_starved):
+        if not (failures or is_starved):
             return False
         slow_at_ms = self._slow_at_ms
         slow_at_ms.append(now_ms)
         while slow_at_ms[0] < now_ms - SLOW_WINDOW_MS:
             slow_at_ms.popleft()
-        if len(slow_at_ms) < SLOW_BUILDS or now_ms - slow_at_ms[0] < SLOW_FOR_MS:
+        is_persistent = len(slow_at_ms) >= SLOW_BUILDS and now_ms - slow_at_ms[0] >= SLOW_FOR_MS
+        if not (is_persistent or any(isinstance(failure.error, SandboxFault) for failure in failures)):
             return False
         if self._stepped_down_at_ms is not None and now_ms < self._stepped_down_at_ms + STEP_DOWN_INTERVAL_MS:
             return False

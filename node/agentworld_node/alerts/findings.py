@@ -14,6 +14,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
+from agentworld_node.consensus.omissions import OmissionExchange
 from agentworld_node.consensus.progress import Progress
 from agentworld_node.consensus.reconciliation import RevocationComparer
 from agentworld_node.files import SettingsFile
@@ -36,6 +37,7 @@ class FaultFinder:
     progress: Progress
     revocation_comparer: RevocationComparer
     settings: SettingsFile
+    omissions: OmissionExchange
     voters: Callable[[], Sequence[str]]
     """Returns the members that can be counted on to vote."""
     _at_risk_since: float | None = None
@@ -67,6 +69,10 @@ class FaultFinder:
         elif verdict.stalled:
             says = f"a block is due and none is committed: {verdict.message}"
             yield self._lasting(world_id, "world_stalled", CRITICAL, says)
+        if problem := self.omissions.beat_problem:
+            yield self._lasting(world_id, "beat_postponed", CRITICAL, problem)
+        if problem := self.omissions.action_problem:
+            yield self._lasting(world_id, "action_set_aside", WARN, problem)
         now, report = asyncio.get_running_loop().time(), self.revocation_comparer.report
         if self._waiting[0] != spec.reconcile_interval_ms:
             self._waiting = (spec.reconcile_interval_ms, now)

@@ -73,13 +73,13 @@ class BlockBuilder:
         self._actions_first = assembly.beat_only
         omissions = (*self._record_failures(assembly, now_ms), *skipped)[:MAX_OMISSIONS]
         wall_ms, cpu_ms = now_ms - started_ms, int((time.process_time() - started_cpu) * 1000)
-        failed = bool(assembly.failures)
+        step_down = self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failures=assembly.failures)
         built = BuiltBlock(
             block=assembly.block,
             batch=assembly.batch,
             execution=assembly.execution,
             omissions=omissions,
-            should_step_down=self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failed=failed),
+            should_step_down=step_down,
         )
         self._slow_block = built if wall_ms > DEADLINE_MS else None
         return built

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from agentworld_core.ledger.deadline import TARGET_MS
+from agentworld_core.ledger.assembly import Failure
+from agentworld_core.ledger.deadline import TARGET_MS, DeadlineExceeded
 from agentworld_core.ordering.pacing import SLOW_FOR_MS, STEP_DOWN_INTERVAL_MS, BlockSizer, SlowLeaderDetector
+from agentworld_core.world.modules.sandbox import SandboxFault
 
 
 def record(sizer: BlockSizer, count: int, *, waiting: int, ms: int = 0, overflowed: bool = False) -> int | None:
@@ -32,12 +34,13 @@ def test_after_an_overflow_blocks_grow_slowly_at_first_and_then_double() -> None
     assert limits == [1, 2, 3, 4, 5, 6, 12, 24, 48, 96, None]
 
 
-def step_downs(*, every_ms: int, until_ms: int, wall_ms: int, cpu_ms: int, failed: bool = False) -> list[int]:
+def step_downs(*, every_ms: int, until_ms: int, wall_ms: int, cpu_ms: int, error: Exception | None = None) -> list[int]:
     detector = SlowLeaderDetector()
+    failures = [] if error is None else [Failure(action=None, module_id="", error=error)]
     return [
         now_ms
         for now_ms in range(0, until_ms, every_ms)
-        if detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failed=failed)
+        if detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failures=failures)
     ]
 
 
@@ -47,7 +50,13 @@ def test_a_starved_leader_steps_down_but_not_again_and_again() -> None:
 
 
 def test_a_leader_that_keeps_setting_actions_aside_steps_down() -> None:
-    assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=2000, cpu_ms=2000, failed=True) == [SLOW_FOR_MS]
+    assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=2000, cpu_ms=2000, error=DeadlineExceeded()) == [
+        SLOW_FOR_MS
+    ]
+
+
+def test_a_leader_with_a_broken_sandbox_steps_down_immediately() -> None:
+    assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=1, cpu_ms=1, error=SandboxFault("no memory")) == [0]
 
 
 def test_a_busy_leader_and_one_with_rare_or_short_delays_stay() -> None:

@@ -164,6 +164,7 @@ class Parts:
         self.stalled = False
         progress = SimpleNamespace(verdict=lambda: SimpleNamespace(stalled=self.stalled, message="no quorum"))
         found: Any = {"ledger": self.ledger, "progress": progress, "revocation_comparer": self.comparer}
+        found["omissions"] = SimpleNamespace(beat_problem="", action_problem="")
         self.finder = FaultFinder(node_id="v0", settings=settings_of(), voters=list, **found)
         self.open: dict[Subject, OpenAlert] = {}
 

@@ -1,0 +1,170 @@
+"""Running nodes survive actions and beats that cannot be executed, and tell the sender and the operator."""
+
+from __future__ import annotations
+
+import dataclasses
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_client.errors import GatewayError
+from agentworld_core.codec import encode
+from agentworld_core.ids import topic
+from agentworld_core.manifests.delivery_spec import RevocationSpec
+from agentworld_core.ordering import pacing
+from agentworld_core.ordering.omissions import Omission, Omissions
+from agentworld_core.world.state import RULES, BeatRecord
+from agentworld_node.consensus import beat_timer
+from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
+from tests.unit.node.consensus.test_validator import hurry
+from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
+from tests.unit.node.running import MemoryWorld, eventually, get, memory_world
+
+pytestmark = pytest.mark.slow
+
+
+@asynccontextmanager
+async def costly_world(
+    folder: Path, *, beat_ms: int = 0, block_interval_ms: int = 0
+) -> AsyncIterator[tuple[MemoryWorld, Any, dict[str, Any]]]:
+    """Yield four validators and the gateway g0, a registered agent, and the cost of a beat on all nodes."""
+    parameters = dataclasses.replace(PARAMETERS, rules=RULES, beat_ms=beat_ms, block_interval_ms=block_interval_ms)
+    modules = MODULES if beat_ms else MODULES[1:]
+    material, beat = Material(folder, others=["g0"], parameters=parameters, modules=modules), {}
+
+    def create_sandbox(_name: str) -> CostlySandbox:
+        sandbox = CostlySandbox()
+        sandbox.beat = beat
+        return sandbox
+
+    async with memory_world(material, start=False) as world:
+        world.sandbox_of = create_sandbox
+        await world.start()
+        await eventually(world.writer, what="a writer")
+        ada = agent("ada")
+        await world.commit("g0", [ada.act("agent.register", {"position": [0, 0]})])
+        yield world, ada, beat
+        assert not any(running.task.done() for running in world.nodes.values())
+
+
+def total(world: MemoryWorld, metric: str) -> int:
+    return sum(running.node.metrics.total(metric) for running in world.nodes.values())
+
+
+def alert_codes(world: MemoryWorld) -> set[str]:
+    validators = [running.node for running in world.nodes.values() if running.node.alerts is not None]
+    return {finding.code for node in validators for finding in node.alerts.delivery.find(RevocationSpec(), {})}
+
+
+def beats(world: MemoryWorld) -> int:
+    return BeatRecord.read(world.nodes["g0"].node.ledger.chain.tree).beat
+
+
+async def test_an_action_that_raises_is_set_aside_and_the_others_are_committed(tmp_path: Path) -> None:
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        actions = [ada.act("job.run", cost) for cost in ({}, {"fail": True}, {})]
+        before, failed, after = await client.submit(actions, wait=True)
+        assert (before["ok"], after["ok"]) == (True, True)
+        error = failed["error"]
+        assert (error["code"], error["reason"], error["module_id"]) == ("set_aside", "error", "jobs")
+        with pytest.raises(GatewayError, match="set aside: it raised an internal error in module jobs"):
+            await client.receipt(actions[1].action_id)
+        await eventually(lambda: not any(len(running.node.mempool) for running in world.nodes.values()))
+        await eventually(lambda: total(world, "agentworld_actions_set_aside_total"))
+        await eventually(lambda: "action_set_aside" in alert_codes(world))
+        assert "module jobs" in (await client.status())["proposer"]["action_problem"]
+        pages = "".join([(await get(running.url, "/metrics"))[1] for running in world.nodes.values()])
+        assert 'agentworld_actions_set_aside_total{cause="error",module="jobs"}' in pages
+
+
+async def test_an_action_that_comes_back_is_reported_again(tmp_path: Path) -> None:
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        action = ada.act("job.run", {"fail": True})
+        for _ in range(2):
+            (result,) = await client.submit([action], wait=True)
+            assert result["error"]["code"] == "set_aside"
+            await eventually(lambda: not any(len(running.node.mempool) for running in world.nodes.values()))
+
+
+async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignored(tmp_path: Path) -> None:
+    async with costly_world(tmp_path) as (world, ada, _):
+        gateway, action = world.nodes["g0"].node, ada.act("job.run", {})
+        proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
+        other_id = next(name for name in world.material.validators if name != proposer_id)
+        gateway.mempool.add(action)  # on this node alone, so that no block takes it
+        notice = encode(Omissions(gateway.ledger.height, (Omission(action.action_id, None, True),)))
+        heard: list[str] = []
+        name = topic(WORLD, "consensus.omissions")
+        gateway.network.subscribe(name, lambda peer_id, _payload: heard.append(peer_id) or True)
+        await world.nodes[other_id].network.publish(name, notice)
+        await eventually(lambda: heard)
+        assert action.action_id in gateway.mempool
+        await world.nodes[proposer_id].network.publish(name, notice)
+        await eventually(lambda: action.action_id not in gateway.mempool)
+
+
+async def test_a_failing_beat_is_postponed_until_it_works_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(beat_timer, "BEAT_RETRY_MS", 500)
+    async with costly_world(tmp_path, beat_ms=200) as (world, ada, beat), world.nodes["g0"].client() as client:
+        beat["fail"] = True
+        await eventually(lambda: all(running.node.executor.beat.is_postponed for running in world.nodes.values()))
+        last_beat = beats(world)
+        for _ in range(3):
+            assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
+        assert beats(world) == last_beat
+        assert "in module clock" in (await client.status())["proposer"]["beat_problem"]
+        await eventually(lambda: "beat_postponed" in alert_codes(world))
+        beat.clear()
+        await eventually(lambda: beats(world) > last_beat + 1)
+        assert (await client.status())["proposer"]["beat_problem"] == ""
+
+
+async def test_actions_get_their_own_blocks_between_beats_that_use_all_fuel(tmp_path: Path) -> None:
+    """A beat is due in every block, so the actions would starve if the proposer never delayed one."""
+    async with costly_world(tmp_path, beat_ms=100, block_interval_ms=250) as (world, ada, beat):
+        beat["fuel"] = ALL_FUEL
+        last_beat = beats(world)
+        for _ in range(3):
+            assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
+        assert beats(world) > last_beat
+
+
+async def test_a_leader_that_keeps_failing_hands_over_the_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pacing, "SLOW_FOR_MS", 0)
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        while not total(world, "agentworld_writer_step_downs_total"):
+            assert world.nodes["g0"].height < 100
+            await client.submit([ada.act("job.run", {"fail": True})], wait=True)
+        steppers = [n for n, one in world.nodes.items() if one.node.metrics.total("agentworld_writer_step_downs_total")]
+        await eventually(lambda: world.writer() not in (None, steppers[0]), what="another writer")
+        assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
+
+
+async def test_a_validator_votes_for_a_block_that_it_finishes_after_the_propose_timeout(tmp_path: Path) -> None:
+    async with costly_world(tmp_path) as (world, ada, _):
+        hurry(world)
+        finish, writer = threading.Event(), world.writer()
+        followers = [world.nodes[name].node for name in world.material.validators if name != writer]
+        for node in followers:
+            sandbox = node.ledger.chain.sandbox
+            sandbox.programs = dict.fromkeys(sandbox.programs, lambda _given: finish.wait(60) and {})
+        height = world.nodes["g0"].height + 1
+        try:
+            async with world.nodes["g0"].client() as client:
+                await client.submit([ada.act("job.run", {})])
+            await eventually(lambda: all(node.executor.running_validations() for node in followers))
+            timers = [node.validator._timers for node in followers]
+            await eventually(lambda: not any(name.startswith("propose:") for names in timers for name in names))
+            assert all(node.executor.running_validations() for node in followers)
+        finally:
+            finish.set()
+        await world.height(height)
+        assert len(world.nodes["g0"].node.ledger.bundle(height).batch.actions) == 1
