@@ -36,8 +36,10 @@ BLOCKS_TOGETHER = 16
 BYTES_TOGETHER = 1024 * 1024
 SEARCHED_TOGETHER = 16 * 1024
 """Blocks whose notes are searched in one step, for which others who read have to wait."""
+KINDS_PER_STEP = 8
+"""A filter with a multiple of this many kinds searches that fraction of the blocks in one step."""
 MAX_SEARCHED = 1024 * 1024
-"""The same for one answer, which a client does not wait for for ever."""
+"""Blocks that are searched for one answer, which a client does not wait for for ever."""
 # Other large responses wait while a list is built. After this time it ends early, and names the height to resume at.
 LIST_SECONDS = 3.0
 # The memory for one kind in a filter: its name, its search key and its entry in the index of followers.
@@ -130,7 +132,9 @@ def _read_own(
 ) -> tuple[list[tuple[int, bytes]], int, int]:
     found: list[tuple[int, bytes]] = []
     in_vain: list[tuple[int, EventKeys]] = []
-    end = min(end, start + SEARCHED_TOGETHER)
+    # The index entry of each block is searched once for each kind, and a filter can have hundreds of kinds.
+    searches = sum(map(len, wanted.keys))
+    end = min(end, start + max(1, SEARCHED_TOGETHER // max(1, searches // KINDS_PER_STEP)))
     heights = ledger.heights_with(wanted.keys, start, end, most=most)
     for count, height in enumerate(heights, 1):
         try:

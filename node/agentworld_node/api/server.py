@@ -41,6 +41,7 @@ from agentworld_node.alerts.alerts import Alerts
 from agentworld_node.alerts.sinks import document_of
 from agentworld_node.api import requests
 from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
+from agentworld_node.api.descriptions import Descriptions
 from agentworld_node.api.events import SSE, answer_events, block_events
 from agentworld_node.api.followers import Followers
 from agentworld_node.api.hosts import check_host
@@ -98,6 +99,7 @@ NODE: web.AppKey[Node] = web.AppKey("node", Node)
 REPORTER: web.AppKey[StatusReporter] = web.AppKey("reporter", StatusReporter)
 FOLLOWERS: web.AppKey[Followers] = web.AppKey("followers", Followers)
 LIMITS: web.AppKey[ApiLimits] = web.AppKey("limits", ApiLimits)
+DESCRIPTIONS: web.AppKey[Descriptions] = web.AppKey("descriptions", Descriptions)
 RATES: web.AppKey[ClientRates] = web.AppKey("rates", ClientRates)
 
 
@@ -123,6 +125,7 @@ def build_app(node: Node) -> web.Application:
     app[REPORTER] = StatusReporter(node)
     app[LIMITS] = ApiLimits()
     app[FOLLOWERS] = followers = Followers(node)
+    app[DESCRIPTIONS] = Descriptions()
     app[RATES] = ClientRates(node.config.rate_limit, node.metrics)
     readers = Readers()
     app.on_response_prepare.extend((readers.note, _say_how_to_keep))
@@ -447,7 +450,7 @@ async def description(request: web.Request) -> web.Response:
     """Returns what can be done in the world: payloads of actions as JSON Schema, and events and tables of modules."""
     async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
         moment = await _moment(request)
-        return await packed(request, await asyncio.to_thread(lambda: json.dumps(moment.description()).encode()))
+        return await packed(request, await request.app[DESCRIPTIONS].encoded(moment))
 
 
 def _may_need_past_state(request: web.Request) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from agentworld_client.description import description_of
 from agentworld_client.documents import document
 from agentworld_client.events import module_state
 from agentworld_core.codec import decode_value, encode
@@ -29,23 +28,20 @@ class Moment:
         """Returns that of the head."""
         return cls(chain.height, chain.block_hash, chain.state_root, chain.tree)
 
-    def _document(self) -> dict[str, Any]:
+    def identity(self) -> dict[str, Any]:
+        """Return the fields with which every answer names the state that it is about."""
         return {"height": self.height, "block_hash": self.block_hash, "state_root": self.state_root}
 
     def read(self, key: str, *, proof: bool) -> dict[str, Any]:
         """Returns what the state holds under a key, with the proof on request."""
         name = key.encode()
         data = self.tree.get(name)
-        answer: dict[str, Any] = {"key": key, "found": data is not None, **self._document()}
+        answer: dict[str, Any] = {"key": key, "found": data is not None, **self.identity()}
         if data is not None:
             answer |= _shown(key, data)
         if proof:
             answer["proof"] = encode(self.tree.prove(name)).hex()
         return answer
-
-    def description(self) -> dict[str, Any]:
-        """Returns what can be done in the world."""
-        return {**self._document(), **description_of(self.tree)}
 
     def entries(
         self, prefix: str, *, after: str, limit: int, max_bytes: int, since: Moment | None = None
@@ -75,7 +71,7 @@ class Moment:
             if before is not None:
                 entry["before"] = document(decode_value(before))
             entries.append(entry if data is None else entry | _shown(key, data))
-        return {"prefix": prefix, **self._document(), "entries": entries, "next": going_on}
+        return {"prefix": prefix, **self.identity(), "entries": entries, "next": going_on}
 
 
 def _shown(key: str, data: bytes) -> dict[str, Any]:

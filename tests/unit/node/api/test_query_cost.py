@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from contextlib import ExitStack
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -15,8 +17,15 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.description import take_payload
 from agentworld_core.world.payloads import fits
 from agentworld_core.world.tree import Tree
+from agentworld_node.api import events
+from agentworld_node.api.limits import Places
 from agentworld_node.ledger.state_view import Moment
+from tests.unit.node.api.test_looking import walk
+from tests.unit.node.api.test_server import Http, http
+from tests.unit.node.running import RunningNode
 from tests.work import count_lines
+
+__all__ = ["http"]
 
 
 def moment_of(entries: dict[bytes, bytes]) -> Moment:
@@ -120,3 +129,29 @@ def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str,
     else:
         with pytest.raises(InvalidField, match="default"):
             take_payload(payload, "kind")
+
+
+async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
+    http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await walk(http, 4)
+    monkeypatch.setattr(events, "SEARCHED_TOGETHER", 8)
+    search = Mock(wraps=node.node.ledger.heights_with)
+    monkeypatch.setattr(node.node.ledger, "heights_with", search)
+    kinds = ",".join(["agent.moved", *(f"k{number}" for number in range(200))])
+    _, body = await http.get(f"/v1/events?kind={kinds}")
+    assert [block["height"] for block in body["blocks"]] == [2, 3, 4]
+    assert {call.args[2] - call.args[1] for call in search.call_args_list} == {1}
+
+
+def test_taking_a_place_does_not_visit_the_other_clients() -> None:
+    places = Places("streams are open")
+
+    def take_one() -> None:
+        with places.take("another", most=10_000):
+            pass
+
+    with ExitStack() as others:
+        for number in range(1000):
+            others.enter_context(places.take(f"client-{number}", most=10_000))
+        assert count_lines(take_one) < 100

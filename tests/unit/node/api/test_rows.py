@@ -8,10 +8,12 @@ import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from typer.testing import CliRunner
 
+from agentworld_client import description
 from agentworld_client.inspector import Inspector
 from agentworld_core.messages import genesis_module
 from agentworld_node.cli.app import app
@@ -144,3 +146,17 @@ async def test_a_world_says_what_can_be_done_in_it(town: RunningNode) -> None:
     assert "agent.move '{\"to\": [3, 4]}'  Go to a place." in await shown("--help", "agent.move")
     assert "message.send" in await shown("--help", "town.jion")
     assert json.loads(await shown("--help", "town.join", "-o", "json"))["town"] == module["actions"]["town.join"]
+
+
+async def test_the_description_is_built_again_only_for_other_modules(
+    town: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_artifact = Mock(wraps=description.read_artifact)
+    monkeypatch.setattr(description, "read_artifact", read_artifact)
+    async with town.client() as client:
+        first = await client.description()
+        await client.submit([agent("eve").act("agent.register", {"position": [0, 0]})], wait=True)
+        second = await client.description()
+    assert second["height"] > first["height"]
+    assert second["modules"] == first["modules"]
+    assert read_artifact.call_count == 1
