@@ -34,6 +34,8 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_writer_step_downs_total": ("counter", "Times that this node released the lease for being too slow"),
     "agentworld_messages_refused_total": ("counter", "Network messages refused, by topic and code"),
     "agentworld_http_malformed_total": ("counter", "Connections closed because their request was not HTTP"),
+    "agentworld_http_buffered_bytes": ("gauge", "Bytes of requests and unsent responses held for HTTP clients"),
+    "agentworld_http_evicted_total": ("counter", "HTTP connections reset, by the limit reached: memory or connections"),
     "agentworld_votes_signed_total": ("counter", "Votes that this node signed"),
     "agentworld_own_votes_heard_total": ("counter", "Received votes that this node signed but does not have on disk"),
     "agentworld_comparisons_total": (

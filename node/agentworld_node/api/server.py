@@ -105,13 +105,16 @@ RATES: web.AppKey[ClientRates] = web.AppKey("rates", ClientRates)
 
 def http_server(node: Node) -> BoundedRunner:
     """Returns the HTTP server of a node, which the node starts and stops."""
-    return BoundedRunner(
+    runner = BoundedRunner(
         build_app(node),
         access_log=None,
         logger=server_log(node.metrics),
         keepalive_timeout=KEEPALIVE_SECONDS,
         shutdown_timeout=LAST_SECONDS,
     )
+    node.metrics.gauge("agentworld_http_buffered_bytes", lambda: runner.connections.budget.total_bytes)
+    node.metrics.table("agentworld_http_evicted_total", "limit", lambda: runner.connections.evictions)
+    return runner
 
 
 def build_app(node: Node) -> web.Application:

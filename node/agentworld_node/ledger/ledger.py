@@ -82,6 +82,8 @@ from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
 log = logging.getLogger(__name__)
 
 RECEIPT_BLOCKS_KEPT = 64
+# The encoded size of the cached receipts. Clients choose which blocks are cached, and a block can have 8 MiB of results.
+RECEIPT_BYTES_KEPT = 4 * 1024 * 1024
 SMALL_BLOCK = 64
 """Actions of a block that is written within a few milliseconds."""
 SMALL_MESSAGE = 64 * 1024
@@ -114,6 +116,7 @@ class Ledger:
         self.begun_at = int(folder.world.fact(BEGUN_AT) or 1)
         """The height of the block that this ledger began with; it has not executed those before it."""
         self._receipts: OrderedDict[int, tuple[Receipt, ...]] = OrderedDict()
+        self._receipt_sizes: dict[int, int] = {}
         self._recent: dict[str, Receipt] = {}
         self.revocations = recovery.revocations
         self.evidence = recovery.evidence
@@ -349,8 +352,9 @@ class Ledger:
             block = self.block(height)
             if block is None:
                 return None
-            receipts = decode_receipts(self._own_blob(block.receipts_root))
-            self._remember_receipts(height, receipts)
+            encoded = self._own_blob(block.receipts_root)
+            receipts = decode_receipts(encoded)
+            self._remember_receipts(height, receipts, size=len(encoded))
         return receipts[position]
 
     def check_executes(self) -> None:
@@ -521,12 +525,17 @@ class Ledger:
     def _entry(self, height: int) -> BlockRow | None:
         return self._world.block_at(height) if self.first_height <= height <= self.chain.height else None
 
-    def _remember_receipts(self, height: int, receipts: tuple[Receipt, ...]) -> None:
+    def _remember_receipts(self, height: int, receipts: tuple[Receipt, ...], *, size: int) -> None:
         self._receipts[height] = receipts
+        self._receipt_sizes[height] = size
         # An action that is refused because it was executed before has a second receipt; the first one counts.
         self._recent.update({item.action_id: item for item in receipts if item.code != NonceUsed.code})
-        while len(self._receipts) > RECEIPT_BLOCKS_KEPT:
-            for item in self._receipts.popitem(last=False)[1]:
+        while len(self._receipts) > RECEIPT_BLOCKS_KEPT or (
+            len(self._receipts) > 1 and sum(self._receipt_sizes.values()) > RECEIPT_BYTES_KEPT
+        ):
+            oldest_height, oldest_receipts = self._receipts.popitem(last=False)
+            del self._receipt_sizes[oldest_height]
+            for item in oldest_receipts:
                 self._recent.pop(item.action_id, None)
 
     # Commits
@@ -668,7 +677,8 @@ class Ledger:
             await self.persistence.write(
                 partial(put_bundle, self._world, bundle, execution=execution), is_small=is_small
             )
-            self._remember_receipts(height, execution.receipts)
+            receipts_size = len(execution.blobs.get(bundle.block.receipts_root, b""))
+            self._remember_receipts(height, execution.receipts, size=receipts_size)
             self.chain = chain
             if bundle.block.snapshot_ref is not None:
                 self._begin_snapshot(bundle.block)

@@ -29,8 +29,10 @@ from agentworld_node.sync.history import History
 log = logging.getLogger(__name__)
 
 STATES_KEPT = 16
-BYTES_KEPT = 64 * 1024 * 1024
-"""The newest of them is kept also when it alone has more."""
+# The encoded size of the cached states. In memory they take two to three times as much.
+BYTES_KEPT = 16 * 1024 * 1024
+# Each page of a difference needs two states, so that many stay cached whatever their size.
+MIN_STATES_KEPT = 2
 BLOCKS_AT_ONCE = 256
 """Blocks that are replayed before their state is hashed and compared with that of the last one."""
 WAITING = 4
@@ -103,7 +105,7 @@ class PastStates:
         self._kept[moment.height] = moment
         self._kept.move_to_end(moment.height)
         while len(self._kept) > STATES_KEPT or (
-            len(self._kept) > 1 and sum(one.tree.weight for one in self._kept.values()) > BYTES_KEPT
+            len(self._kept) > MIN_STATES_KEPT and sum(one.tree.weight for one in self._kept.values()) > BYTES_KEPT
         ):
             self._kept.popitem(last=False)
 

@@ -17,6 +17,8 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api import budget, connections
+from agentworld_node.ledger import ledger
+from agentworld_node.local.door import Door
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
 from tests.unit.node.material import agent
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually
@@ -40,7 +42,7 @@ class Clients:
     """Sockets that send a request and read nothing unless the test does."""
 
     def __init__(self, node: RunningNode):
-        self.node = node
+        self.port = node.node.http_port
         self.sockets: list[socket.socket] = []
 
     async def send(self, request: bytes, *, address: str = "127.0.0.1") -> socket.socket:
@@ -49,7 +51,7 @@ class Clients:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         client.setblocking(False)
         client.bind((address, 0))
-        await loop.sock_connect(client, ("127.0.0.1", self.node.node.http_port))
+        await loop.sock_connect(client, ("127.0.0.1", self.port))
         with suppress(ConnectionError):  # the node may evict the client before it has sent everything
             await loop.sock_sendall(client, request)
         return client
@@ -199,7 +201,7 @@ async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(
     monkeypatch.setattr(budget, "HOLD_SECONDS", 0.1)
     await read_until(await clients.send(get("/v1/blocks")), b"200 OK")
     assert (await http.get("/v1/description"))[0] == 200
-    assert evictions(node) == 1
+    assert 'agentworld_http_evicted_total{limit="memory"} 1' in node.node.metrics.page()
 
 
 async def test_a_request_that_gets_no_turn_is_refused_as_retryable(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -273,3 +275,35 @@ async def test_a_request_stops_waiting_for_a_commit_when_its_client_disconnects(
         clients.close()
     await eventually(lambda: not gateway.server.connections.counted)
     assert len(gateway.node.mempool) == 1
+
+
+async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
+    http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ledger, "RECEIPT_BYTES_KEPT", 1)
+    actions = create_objects(3)
+    for action in actions:
+        await committed(http, action)
+    assert len(node.node.ledger._recent) == 1
+    for height, action in enumerate(actions, 1):
+        assert (await http.get(f"/v1/actions/{action.action_id}"))[1]["height"] == height
+    assert len(node.node.ledger._recent) == 1
+
+
+@pytest.mark.usefixtures("small_budget")
+async def test_guests_that_read_nothing_do_not_fill_the_share_proxy(
+    http: Http, node: RunningNode, clients: Clients
+) -> None:
+    await commit_objects(http)
+    door, listening = Door({"look": "secret"}, lambda: node.url), socket.create_server(("127.0.0.1", 0))
+    clients.port = listening.getsockname()[1]
+    await door.open(listening, None)
+    try:
+        with memory_stays_below(12 * MIB):
+            for _ in range(CLIENTS):
+                await read_until(await clients.send(get("/invite/secret/v1/events?from=1")), b"id: ")
+        assert door._runner.connections.evictions["memory"] > CLIENTS // 2
+        reader = await clients.send(get("/invite/secret/v1/state?prefix=object/"))
+        assert b'"next": null' in await read_until(reader, b'"next": null')
+    finally:
+        await door.close()

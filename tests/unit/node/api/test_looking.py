@@ -125,7 +125,7 @@ class TestPastStates:
         await walk(http, 4)
         for height in (1, 2, 3):
             assert (await http.get(f"/v1/state/agent/ada?height={height}"))[0] == 200
-        assert list(node.node.past_states._kept) == [3]
+        assert list(node.node.past_states._kept) == [2, 3]
 
     async def test_a_gateway_asks_its_peers_for_blocks_that_it_has_no_more(self, alone: MemoryWorld) -> None:
         (first,) = await alone.start("v0")
