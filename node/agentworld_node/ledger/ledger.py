@@ -82,7 +82,7 @@ from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
 log = logging.getLogger(__name__)
 
 RECEIPT_BLOCKS_KEPT = 64
-# The encoded size of the cached receipts. Clients choose which blocks are cached, and a block can have 8 MiB of results.
+# The encoded size of the cached receipts. Clients choose which blocks are cached, and one can have 8 MiB of results.
 RECEIPT_BYTES_KEPT = 4 * 1024 * 1024
 SMALL_BLOCK = 64
 """Actions of a block that is written within a few milliseconds."""

@@ -138,12 +138,14 @@ def evictions(node: RunningNode) -> int:
 async def test_unread_responses_are_bounded_and_a_reader_is_served(
     http: Http, node: RunningNode, clients: Clients, path: str, accept: str, addresses: int
 ) -> None:
-    path = path.format(height=await commit_objects(http))
+    height = await commit_objects(http)
+    unread_path = path.replace("&to={height}", "").format(height=height)
+    path = path.format(height=height)
     headers = {"Accept": accept, "Accept-Encoding": "identity"}
     expected = await read_patiently(http, path, headers)
     with memory_stays_below(12 * MIB):
         for number in range(CLIENTS):
-            await clients.send(get(path, f"Accept: {accept}\r\n"), address=f"127.0.0.{1 + number % addresses}")
+            await clients.send(get(unread_path, f"Accept: {accept}\r\n"), address=f"127.0.0.{1 + number % addresses}")
         assert await read_patiently(http, path, headers) == expected
         await eventually(lambda: evictions(node) > CLIENTS // 2)
     clients.close()
