@@ -33,6 +33,7 @@ EVENTS = {
     "agent.left": "It has [left](agents.md#leaving). Where rules have removed it, there are `module_id` and `reason`.",
     "object.created": "",
     "object.updated": "",
+    "object.deleted": "",
     "message.sent": "It waits in the mailbox of `to`, under `sequence`. Of more than 256 the oldest is gone.",
     "mailbox.cleared": "The messages `first` to `last` are gone.",
     "action.rejected": "The world has refused it, with one of the codes [above](#refusals).",
@@ -167,6 +168,8 @@ def _agents(do: Any) -> None:
     do("ada", "message.send", to="bob", body="hello")
     do("bob", "mailbox.clear", up_to=1)
     do("bob", "object.update", object_id="lamp", data={"lit": False})
+    do("ada", "object.create", object_id="box", data={})
+    do("ada", "object.delete", object_id="box")
     do("eve", "agent.register", position=[0, 0])
     do("eve", "agent.leave")
 

@@ -160,6 +160,8 @@ class Parameters:
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats
     beat_ms: Annotated[U64, APPENDED] = 0
+    #: initial [maximum size](state-size.md) of the state; 0 for the default
+    max_state_bytes: Annotated[U64, APPENDED] = 0
 
 
 @message(9, "genesis")

@@ -146,7 +146,7 @@ def _check_prospects(
             try:
                 check_prospects(actors, action, now_ms=now_ms, register_pending=action.actor_id in registering)
                 if exact:
-                    _check_exact(parse_payload(action, custom=True), "payload")
+                    _check_exact(parse_payload(action, custom=True, rules=actors.rules), "payload")
             except AgentWorldError as refused:
                 result.append((action, refused.with_traceback(None)))
                 continue

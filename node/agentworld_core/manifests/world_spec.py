@@ -43,7 +43,8 @@ from agentworld_core.manifests.window_spec import WindowSpec
 from agentworld_core.membership.parties import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
-from agentworld_core.world.state import NONCES_GROW, RULES, STATE_RULES
+from agentworld_core.world.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
+from agentworld_core.world.state import BOUNDED_STATE, NONCES_GROW, RULES, STATE_RULES
 
 LAST_RULES_OF_LIBP2P = 2
 MAX_WORKERS = 64
@@ -88,6 +89,7 @@ class ModuleSpec:
     artifact: ArtifactSpec  #: Where its WebAssembly code comes from.
 
 
+_state_limit = integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT)
 _parameter = Check(
     mapping,
     {"x-kubernetes-int-or-string": True, "anyOf": [{"type": "integer"}, {"type": "string"}], "maxLength": 256},
@@ -103,6 +105,10 @@ class GenesisSpec:
             f"!has(self.rules) || (has(self.state) ? self.rules >= {STATE_RULES} : self.rules != {STATE_RULES})",
             f"rules {STATE_RULES} are for a world that begins with a state, which needs these or later ones",
         ),
+        Rule(
+            f"!has(self.maxStateBytes) || !has(self.rules) || self.rules >= {BOUNDED_STATE}",
+            f"maxStateBytes needs rules {BOUNDED_STATE} or later",
+        ),
     )
 
     #: Modules, which are programs with rules of the world, that are active from the first block. Their code and
@@ -115,9 +121,14 @@ class GenesisSpec:
     #: State to begin with: what another world had at a height, in the file that agentworld fork makes. The worldId must
     #: be another one. Agents keep their keys.
     state: Annotated[Mapping[str, Any], passed_on(ArtifactSpec)] = dataclasses.field(default_factory=dict)
-    #: Number of the rules that say what becomes of an action; the newest when absent. Nodes with an older image (image)
-    #: may know only 1, or 2 for a world that begins with a state, and otherwise end with newer_format.
+    #: Protocol version, which defines the result of every action. Default: the newest, but 3 on Kubernetes if image
+    #: differs from the operator's and maxStateBytes is absent. Nodes that do not support it exit with newer_format.
     rules: Annotated[int | None, integer(1, RULES), Parameter("rules")] = None
+    #: Initial maximum size of the world's state; 134217728 (128 MiB) when absent. Nodes need about four times as much
+    #: memory. Change it in a running world with agentworld proposal state-limit. Needs rules 4.
+    max_state_bytes: Annotated[int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT), Parameter("max_state_bytes")] = (
+        None
+    )
     #: Parameters of the kernel and the modules, by name; integers or text.
     parameters: Annotated[Mapping[str, Any], passed_on(_parameter, maxProperties=64), Unused()] = dataclasses.field(
         default_factory=dict
@@ -130,6 +141,10 @@ class GenesisSpec:
                 field="rules",
                 value=self.rules,
                 remedy="leave it out to have the newest",
+            )
+        if self.max_state_bytes is not None and self.rules is not None and self.rules < BOUNDED_STATE:
+            raise InvalidField(
+                f"needs rules {BOUNDED_STATE} or later", field="maxStateBytes", remedy="remove it, or remove rules"
             )
 
 
@@ -488,8 +503,8 @@ class GovernanceSpec:
     #: Names of MembershipKeys with purpose Governance; the operator makes <world>-governance when empty.
     keys: Annotated[tuple[str, ...], names(identifier, 16)] = ()
     threshold: Annotated[int, integer(1, 16)] = 1  #: How many of them must sign.
-    #: Number of the rules that a world of an earlier release goes on by from now on, as new worlds do; there is no way
-    #: back. It waits until all validators know them. Absent: the world keeps those of its genesis.
+    #: Protocol version to upgrade a running world to; this cannot be undone. The upgrade waits until all validators
+    #: support the version. Absent: the world keeps its version.
     rules: Annotated[int | None, integer(NONCES_GROW, RULES)] = None
 
     def __post_init__(self) -> None:
@@ -589,7 +604,7 @@ class WorldSpec:
         Rule(
             "!has(self.{path}) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules),"
             " has(self.spec.genesis.beat), has(self.spec.genesis.state), has(self.spec.genesis.rules),"
-            " has(self.spec.genesis.parameters)].exists(given, given)",
+            " has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.parameters)].exists(given, given)",
             "a party makes no genesis: remove spec.genesis; agentworld found takes it for all",
         ),
         Rule(

@@ -89,9 +89,9 @@ async def submit(
 ) -> Answer | None:
     """Sign and submit one action, or many, for instance ``agent.move '{"to": [3, 4]}'``.
 
-    Every agent may agent.register, agent.move, agent.leave, object.create, object.update, message.send and
-    mailbox.clear; modules add others, and ``--help KIND`` says what each takes. Without --key, an agent that is new is
-    registered first.
+    Every agent may agent.register, agent.move, agent.leave, object.create, object.update, object.delete, message.send
+    and mailbox.clear; modules add others, and ``--help KIND`` says what each takes. Without --key, an agent that is new
+    is registered first.
 
     A receipt says pooled or committed; only committed is a promise. Exit code 1 when an action was refused, 3 when one
     is not committed in time, or unknown because no answer came: then the --nonce to repeat the command with is printed.

@@ -19,15 +19,19 @@ from agentworld_client.governor import (
     new_manifests,
     read_changes,
     read_proposal,
+    read_record,
 )
 from agentworld_client.proposed import changes_for_clients
-from agentworld_core.errors import NotFound, Unauthorized
+from agentworld_core.errors import InvalidField, NotFound, Unauthorized, Unsupported
+from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory
+from agentworld_core.world.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
 from agentworld_core.world.modules.records import APPROVED, SHADOWED, ProposalRecord
+from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, AgentOption, Answer, Gateway, command, command_group, typed
 from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers, latest_directory
 from agentworld_node.cli.module_files import read_module, read_object
@@ -170,6 +174,35 @@ async def create(
     """Make a proposal: modules to register, upgrade, activate, deactivate, roll back, and a patch of the manifest."""
     async with _governor(gateway, key, agent) as governor:
         return _proposed({"proposal": await governor.propose(read_object(changes, "CHANGES.json"))}, key, gateway)
+
+
+@command(proposals, "state-limit")
+async def propose_state_limit(
+    size: Annotated[str, typer.Argument(metavar="SIZE", help="Bytes, or a quantity such as 256Mi or 1Gi.")],
+    *,
+    key: KeyOption = None,
+    agent: AgentOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Propose a new maximum size for the world's state. This also works when the state is full.
+
+    Give every node about four times that much memory first. Nothing changes until the proposal is shadowed, approved
+    and applied.
+    """
+    quantity = parse_quantity(size)
+    if quantity is None or not is_valid_limit(int(quantity)):
+        message = f"must be from {MIN_STATE_LIMIT} to {MAX_STATE_LIMIT} bytes"
+        raise InvalidField(message, field="SIZE", value=size, remedy="use a quantity such as 256Mi or 1Gi")
+    async with GatewayClient(gateway) as client:
+        version = (await read_record(client, RulesRecord) or RulesRecord()).number
+    if version < BOUNDED_STATE:
+        raise Unsupported(
+            f"this world has protocol version {version}, which has no maximum state size",
+            remedy=f"set spec.governance.rules to {BOUNDED_STATE} in the World first",
+        )
+    async with _governor(gateway, key, agent) as governor:
+        number = await governor.propose({"patch": [{"set": {"path": [LIMIT_KEY], "value": int(quantity)}}]})
+    return _proposed({"proposal": number}, key, gateway)
 
 
 @command(proposals)

@@ -568,17 +568,22 @@ class Deduplicator:
         """Returns the actions that neither wait nor are committed; none of those that were unknown at height ``since``
         can be committed as long as that is the height.
 
-        The index is asked about those alone whose nonces are spent: whatever has been executed has used its nonce up.
+        An executed action has spent its nonce, unless it was refused and its key has no nonce record (an unregistered
+        actor, from protocol version 4 on). The index is queried only in these two cases.
         Who claims the id of another action counts as new here, and is found out when the action is checked.
         """
         fresh = [action for action in actions if action.action_id not in self.mempool]
         if since == self.ledger.height:
             return fresh
         nonces = self.actors().nonces
-        spent = [one.action_id for one in fresh if not nonces(one.actor_id, one.public_key).usable(one.nonce)]
-        if not spent:
+        candidates = []
+        for action in fresh:
+            window = nonces(action.actor_id, action.public_key)
+            if not window.low or not window.usable(action.nonce):
+                candidates.append(action.action_id)
+        if not candidates:
             return fresh
-        committed = self.ledger.committed(spent)
+        committed = self.ledger.committed(candidates)
         return [action for action in fresh if action.action_id not in committed]
 
 

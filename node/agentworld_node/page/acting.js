@@ -10,6 +10,7 @@ import { words } from "./world.js";
 const EXAMPLES = {
   "object.create": { object_id: "lamp", data: { lit: false, position: [0, 0] } },
   "object.update": { object_id: "lamp", data: { lit: true, position: [0, 0] } },
+  "object.delete": { object_id: "lamp" },
   "agent.move": { to: [3, 4] },
 };
 

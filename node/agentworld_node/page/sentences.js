@@ -7,6 +7,7 @@ export const SENTENCES = {
   "agent.left by a module": "{agent_id} was removed by {module_id}: {reason}",
   "object.created": "[{owner} ]made [the object ]{object_id}: {data}",
   "object.updated": "[{owner} ]changed [the object ]{object_id}: {data}",
+  "object.deleted": "[{owner} ]deleted [the object ]{object_id}",
   "message.sent": "[{from} ]wrote to {to}: {body}",
   "mailbox.cleared": "[{agent_id} ]cleared the messages {first} to {last}",
   "action.rejected": "[{actor_id} was ]refused: {reason}[ ({code})]",

@@ -104,10 +104,12 @@ UNION ALL SELECT place FROM content WHERE place NOT IN (SELECT place FROM shares
 """
 _DELETE_BLOB = "DELETE FROM blobs WHERE hash = ? AND NOT EXISTS (SELECT 1 FROM pinned WHERE hash = blobs.hash)"
 # The first execution of an action counts, in whatever order the blocks are stored.
+# An action can be in several blocks, and its first receipt counts. The exception is a later success: a refused
+# action of an unregistered actor keeps its nonce, and clients must not be told that it failed once it has taken effect.
 _PUT_RECEIPT = """
 INSERT INTO receipts VALUES (?, ?, ?) ON CONFLICT (action) DO UPDATE
 SET height = excluded.height, position = excluded.position
-WHERE (excluded.height, excluded.position) < (receipts.height, receipts.position)
+WHERE ? OR (excluded.height, excluded.position) < (receipts.height, receipts.position)
 """
 COMPRESSED_BYTES = 160
 """Shorter blobs are hashes, keys and signatures for the most part, which do not get shorter."""
@@ -506,7 +508,8 @@ class WorldFile(SqliteFile):
         with self.transaction():
             values = (row.height, *map(bytes.fromhex, row[1:4]), *row[4:])
             self._write("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [values])
-            self._write(_PUT_RECEIPT, ((bytes.fromhex(item.action_id), row.height, item.position) for item in receipts))
+            places = ((bytes.fromhex(item.action_id), row.height, item.position, item.ok) for item in receipts)
+            self._write(_PUT_RECEIPT, places)
 
     def block_at(self, height: int) -> BlockRow | None:
         """Returns the block of a height."""

@@ -53,7 +53,7 @@ async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
     async with playing(world) as call:
         tools = {tool.name: tool for tool in (await call.client.list_tools()).tools}
         assert [*tools] == [
-            *("look", "wait", "read", "speak", "agent_move", "object_create", "object_update"),
+            *("look", "wait", "read", "speak", "agent_move", "object_create", "object_update", "object_delete"),
             *(f"town_{name}" for name in ("build", "buy", "sell", "tell", "work")),
         ]
         assert tools["town_sell"].input_schema["properties"]["price"]["maximum"] == 9999

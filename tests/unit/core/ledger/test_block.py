@@ -233,7 +233,7 @@ def test_governance_has_an_older_world_go_on_by_newer_rules():
     for bundle in chain.bundles:
         checked = check_bundle(checked, bundle)
     assert checked.state_root == chain.state.state_root
-    with pytest.raises(StateMismatch, match="3 or more"):
+    with pytest.raises(StateMismatch, match=f"{RULES} or more"):
         chain.commit(directory=successor(chain.state.directories[-1].directory, DirectoryChanges(rules=1)))
     with pytest.raises(NewerFormat):
         chain.commit(directory=successor(chain.state.directories[-1].directory, DirectoryChanges(rules=RULES + 1)))

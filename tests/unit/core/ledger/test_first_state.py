@@ -18,6 +18,8 @@ from agentworld_core.ledger.genesis import chain_from_genesis, check_genesis, ge
 from agentworld_core.ledger.solo import solo_block, solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
 from agentworld_core.signing import add_signature
+from agentworld_core.world import capacity
+from agentworld_core.world.capacity import MIN_STATE_LIMIT, state_limit
 from agentworld_core.world.modules.records import (
     ActiveRecord,
     ArtifactRecord,
@@ -153,6 +155,25 @@ def test_a_world_without_modules_can_get_some(chain: Chain) -> None:
     moved = [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
     after, _ = do(another(state_of(chain.state), genesis_module(document(), CODE)), moved, sandbox=a_sandbox())
     assert ModuleStateRecord.read(after.tree, "counter") == ModuleStateRecord(b"1")
+
+
+def test_a_fork_inherits_the_state_limit_unless_its_genesis_sets_one(chain: Chain) -> None:
+    limited = chain_from_genesis(another(state_of(chain.state), max_state_bytes=MIN_STATE_LIMIT))
+    first = state_of(limited)
+    for fields, limit in (({}, MIN_STATE_LIMIT), ({"rules": 3}, MIN_STATE_LIMIT), ({"max_state_bytes": 2**30}, 2**30)):
+        assert state_limit(genesis_state(another(first, name="third", **fields))) == limit
+
+
+def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", 100)
+    tree = genesis_state(another(state_of(chain.state)))
+    assert state_limit(tree) > capacity.state_size(tree) > 100
+
+
+@pytest.mark.parametrize(("rules", "limit"), [(3, MIN_STATE_LIMIT), (RULES, MIN_STATE_LIMIT - 1), (RULES, 2**41)])
+def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: int, limit: int) -> None:
+    with pytest.raises(InvalidField, match=r"parameters\.max_state_bytes"):
+        check_genesis(another(state_of(chain.state), rules=rules, max_state_bytes=limit))
 
 
 def holding(chain: Chain, *records: tuple[Record, str | int]) -> FirstState:

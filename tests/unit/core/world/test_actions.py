@@ -26,7 +26,6 @@ from agentworld_core.world.actions import (
     EXAMPLES,
     MAX_CLOCK_AHEAD_MS,
     MAX_COORDINATE,
-    PAYLOADS,
     Actors,
     action_id_of,
     check_actor,
@@ -34,11 +33,12 @@ from agentworld_core.world.actions import (
     check_payload,
     envelope_id,
     parse_payload,
+    payloads_by,
     sign_action,
 )
 from agentworld_core.world.errors import REFUSALS, ActionRefused
 from agentworld_core.world.payloads import refusal
-from agentworld_core.world.state import MAX_NONCE
+from agentworld_core.world.state import MAX_NONCE, RULES
 from tests.unit.core.world.agents import WORLD, World, action, check_admission, empty_world, register, signer
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -239,6 +239,6 @@ def test_refusal_codes_are_a_closed_list():
 def test_the_schema_of_a_payload_and_the_kernel_take_the_same_fields(kind):
     payload = json.loads(EXAMPLES[kind])
     for changed in (payload, {**payload, "more": 1}, {}):
-        taken = not refusal(kind, PAYLOADS[kind], changed)
+        taken = not refusal(kind, payloads_by(RULES)[kind], changed)
         with nullcontext() if taken else pytest.raises(ActionRefused):
             check_payload(kind, changed)

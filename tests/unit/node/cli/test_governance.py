@@ -13,6 +13,7 @@ import pytest
 from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
+from agentworld_core.world.capacity import state_limit
 from agentworld_node.cli import governance, local
 from agentworld_node.cli.app import FAILED
 from agentworld_node.ledger.state_view import Moment
@@ -160,6 +161,14 @@ def test_each_step_says_the_next_one_which_works_as_printed(node: Node, here: st
     assert "applied" in refused.stdout
     other = invoke("module", "rollback", "counter", "--reason", "a mistake", "--key", ada[1])
     assert "leave --key out" in other.stderr
+
+
+def test_the_state_limit_is_changed_by_a_proposal(node: Node, gov: tuple[str, str]) -> None:
+    refused = invoke("proposal", "state-limit", "256MB", *gov)
+    assert refused.exit_code != 0
+    assert "256Mi" in refused.output
+    put_into_force(done("proposal", "state-limit", "1.5Gi", *gov)["proposal"], gov)
+    assert state_limit(node.ledger.chain.tree) == 1536 * 1024 * 1024
 
 
 def test_without_a_world_here_the_key_must_be_given(node: Node) -> None:

@@ -417,6 +417,28 @@ class TestSubmission:
             assert seen.actors().agent("ada") is not None
             assert seen.actors() is seen.actors()
 
+    async def test_a_refused_action_without_a_nonce_record_is_not_pooled_again(self, tmp_path: Path) -> None:
+        chain, refused = Chain(), action("eve", "agent.register", {"position": "nowhere"}, 0)
+        chain.commit(refused)
+        async with rig(tmp_path, chain) as it:
+            gateway = it.gateway()
+            await it.apply(*chain.bundles)
+            assert not list(it.ledger.chain.tree.items(b"nonce/"))
+            assert Deduplicator(ledger=it.ledger, mempool=it.mempool).filter_unseen([refused]) == []
+            assert await gateway.submit([refused]) == [Accepted(it.ledger.receipt(refused.action_id), duplicate=True)]
+
+    async def test_the_receipt_of_a_later_success_replaces_that_of_a_refusal(self, tmp_path: Path) -> None:
+        chain, early = Chain(), move("eve")
+        chain.commit(early)
+        chain.commit(register("eve"), early)
+        chain.commit(early)
+        async with rig(tmp_path, chain) as it:
+            await it.apply(*chain.bundles)
+            cached = it.ledger.receipt(early.action_id)
+            it.ledger._recent.clear()
+            assert it.ledger.receipt(early.action_id) == cached
+            assert (cached.ok, cached.height) == (True, 2)
+
 
 class TestAcceptance:
     async def test_a_receipt_says_when_this_node_first_took_the_action_as_long_as_it_waits(

@@ -91,7 +91,7 @@ def test_who_names_another_agent_does_not_leave_by_mistake():
 def test_by_earlier_rules_it_is_a_kind_like_any_other(rules):
     world = world_with("ada", rules=rules)
     action = world.signed("ada", "agent.leave", {})
-    with pytest.raises(Unsupported, match=r"set spec\.governance\.rules to 3"):
+    with pytest.raises(Unsupported, match=rf"set spec\.governance\.rules to {RULES}"):
         admit(world, action)
     assert world.step(action).receipts[0].message == "no rule for actions of kind agent.leave"
     assert "agent.leave" not in description_of(world.tree)["actions"]

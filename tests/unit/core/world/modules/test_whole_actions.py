@@ -173,7 +173,7 @@ def test_a_module_that_fails_refuses_what_the_kernel_would_do(kind: str, stage: 
     assert (result.receipts[0].code, result.receipts[0].message) == ("rule_failed", f"town failed: {says}")
     assert kinds(result) == ["module.call_failed", "action.rejected"]
     changed = {key.partition(b"/")[0] for key, value in world.tree.items() if before.get(key) != value}
-    assert changed == {b"meta", b"nonce"}
+    assert changed == ({b"meta"} if kind == "agent.register" else {b"meta", b"nonce"})
 
 
 def test_a_module_that_fails_at_an_event_refuses_nothing() -> None:
