@@ -20,6 +20,7 @@ from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.membership.directory import check_first_directory, check_threshold
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Genesis, split_modules
+from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import (
     ARTIFACT_LABEL,
     Resolved,
@@ -37,6 +38,9 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, files_of, name_of
 
 log = logging.getLogger(__name__)
+
+# The newest protocol version that the node image of the previous release supports.
+PINNED_IMAGE_PROTOCOL_VERSION = 3
 
 
 async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec) -> Resolved:
@@ -106,14 +110,29 @@ async def _renew(here: Pass) -> Draft | None:
     return None
 
 
+def _with_supported_version(topology: Topology, default_image: str) -> Topology:
+    """Return the topology with a protocol version for the genesis that the World's node image supports.
+
+    A World that pins another image than the operator's may run the previous release. Its nodes would exit on a genesis
+    of the newest version, and a genesis cannot be changed, whereas the version of a running world can be raised.
+    """
+    spec = topology.world.spec
+    is_pinned = spec.image.reference(default_image) != default_image
+    if not is_pinned or spec.genesis.rules is not None or spec.genesis.max_state_bytes is not None:
+        return topology
+    parameters = dataclasses.replace(topology.parameters, rules=PINNED_IMAGE_PROTOCOL_VERSION)
+    return dataclasses.replace(topology, parameters=parameters)
+
+
 async def _make(here: Pass) -> GenesisResult:
     """Makes and stores the genesis, once every key, identity and module is there."""
     world, home = here.world, here.home
     found = await find_modules(here.context.kube, world.metadata.namespace, world.spec.genesis)
     if found.problems:
         return GenesisResult(modules=found.problems)
+    topology = _with_supported_version(here.topology, here.context.settings.image.reference)
     try:
-        made = make_genesis(home, here.topology, home.peer_ids, now_ms=here.now_ms, modules=found.modules)
+        made = make_genesis(home, topology, home.peer_ids, now_ms=here.now_ms, modules=found.modules)
     except InvalidField as error:  # of a state that is not for this world
         return GenesisResult(modules=(error,))
     if made is None:
@@ -123,7 +142,8 @@ async def _make(here: Pass) -> GenesisResult:
         await home.save_unsigned({draft.file_name: draft.encode()})
         return GenesisResult(unsigned=(draft,))
     members, modules = len(made.directory.members), len(split_modules(made.modules)[0])
-    log.info("genesis of %s/%s: %d members, %d modules", world.metadata.namespace, world.name, members, modules)
+    name, version = f"{world.metadata.namespace}/{world.name}", made.parameters.rules
+    log.info("genesis of %s: %d members, %d modules, protocol version %d", name, members, modules, version)
     return await _store(here, made)
 
 

@@ -162,3 +162,24 @@ async def test_a_world_goes_on_from_another_one_whose_state_is_in_a_config_map()
     assert harness.nodes.document is not None
     assert first_state(harness.nodes.document) == first
     assert harness.condition("World", "aurora", "FieldsEffective") == ("True", "AsExpected")
+
+
+@pytest.mark.parametrize(
+    ("spec", "version", "limit"),
+    [
+        ({}, 4, 0),
+        ({"image": {"pullPolicy": "Always"}}, 4, 0),
+        ({"image": {"tag": "older"}}, 3, 0),
+        ({"image": {"tag": "newer"}, "genesis": {"rules": 4}}, 4, 0),
+        ({"image": {"tag": "newer"}, "genesis": {"maxStateBytes": 2**33}}, 4, 2**33),
+    ],
+)
+async def test_a_pinned_image_gets_the_protocol_version_of_the_previous_release(
+    spec: dict[str, Any], version: int, limit: int
+) -> None:
+    harness = Harness()
+    harness.apply("World", "aurora", validators={"replicas": 1}, **spec)
+    await harness.settle()
+    assert harness.nodes.document is not None
+    parameters = harness.nodes.document.parameters
+    assert (parameters.rules, parameters.max_state_bytes) == (version, limit)
