@@ -34,6 +34,7 @@ from agentworld_core.messages import Directory, Genesis, Revocation, split_modul
 from agentworld_core.planning.changes import fixed_modules, not_effective, without_effect
 from agentworld_core.planning.cluster import NodePlan, Topology, tolerated_faults
 from agentworld_core.planning.membership import FORCE_REMOVE, TOO_MANY_LEAVING
+from agentworld_core.world.capacity import size_warning
 
 STALLED_MS = 300_000
 """A revocation that some node has not confirmed for this long deserves attention."""
@@ -253,6 +254,7 @@ _LATER = (
     reasons.EQUIVOCATION,
     reasons.NODES_NOT_READY,
     reasons.VOLUME_NEARLY_FULL,
+    reasons.STATE_NEARLY_FULL,
     reasons.NOT_BACKED_UP,
 )
 """Reasons why a world is Degraded that are less pressing than what else its home finds, the most pressing first."""
@@ -346,6 +348,9 @@ def _faults(now: Situation) -> Iterator[tuple[str, str]]:
         yield reasons.INVALID_KEY, _joined(problems)
     if beat_problems := sorted({item.beat_problem for item in now.statuses.values() if item.beat_problem}):
         yield reasons.BEAT_POSTPONED, f"{beat_problems[0]}. World time stands still, but actions are committed"
+    newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
+    if newest is not None and (warning := size_warning(newest.state_bytes, newest.state_limit_bytes)):
+        yield reasons.STATE_NEARLY_FULL, warning
     if now.refusal is not None:
         says = f"{listing(now.refusal.names)} {now.refusal.what}: {now.refusal.message}"
         remedy = f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'

@@ -325,6 +325,10 @@ class NodeStatus:
     """The last block up to which it has all."""
     bucket_late: str = _said(_sentence, "storage.bucket_late")
     """Why the node's newest blocks are not there, though the bucket takes them."""
+    state_bytes: int = _said(_number, "state.bytes")
+    """The size of the world's state, as its limit counts it."""
+    state_limit_bytes: int = _said(_number, "state.limit_bytes")
+    """The maximum state size; 0 before protocol version 4."""
     evidence: tuple[EvidenceSummary, ...] = _said(_evidence)
     alerts: AlertsState = _said(_part(AlertsState))
 

@@ -58,6 +58,8 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_network_height": ("gauge", "Highest decided height heard of"),
     "agentworld_spare_votes": ("gauge", "Weight of the members in step, of all parties, less the quorum"),
     "agentworld_stalled": ("gauge", "1 while a block is due and none was committed for 10 s, or the node has failed"),
+    "agentworld_state_bytes": ("gauge", "Size of the world's state, as its limit counts it"),
+    "agentworld_state_limit_bytes": ("gauge", "Maximum size of the world's state; 0 before protocol version 4"),
     "agentworld_storage_full": ("gauge", "1 while the data folder is full"),
     "agentworld_storage_used_ratio": ("gauge", "How full the disk with the data folder is, from 0 to 1"),
     "agentworld_bucket_age_seconds": ("gauge", "Age of the last complete copy in the bucket; 0 without a bucket"),

@@ -15,6 +15,7 @@ from agentworld_core.consensus.status import HeightView, verdict
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
+from agentworld_core.world.capacity import state_limit, state_size
 from agentworld_core.world.state import RULES
 from agentworld_node.node import Node
 
@@ -91,6 +92,8 @@ class StatusReporter:
             bucket_complete_ms=node.bucket.complete_ms,
             bucket_height=node.bucket.height,
             bucket_late=node.bucket.late,
+            state_bytes=state_size(chain.tree),
+            state_limit_bytes=state_limit(chain.tree),
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
         )
@@ -230,6 +233,8 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_writer", lambda: int(node.lease is not None and node.lease.is_held))
     gauge("agentworld_lease_term", lambda: node.writer()[1])
     gauge("agentworld_network_height", lambda: node.sync.network_height)
+    gauge("agentworld_state_bytes", lambda: state_size(ledger.chain.tree))
+    gauge("agentworld_state_limit_bytes", lambda: state_limit(ledger.chain.tree))
     gauge("agentworld_storage_full", lambda: int(ledger.full))
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)

@@ -42,6 +42,19 @@ groups:
             Enlarge storage.size in the World or Validator, or free space on the volume. Nothing is lost. With
             storage.maxSize a volume grows before it is full.
 
+      - alert: WorldStateNearlyFull
+        expr: >-
+          max by (namespace, agentworld_dev_world) (agentworld_state_bytes / (agentworld_state_limit_bytes > 0)) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The state of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} uses
+            {{ $value | humanizePercentage }} of its maximum size.
+          description: >-
+            Actions that would exceed the limit are refused. Delete objects, messages or rows, or give the nodes more
+            memory and raise the limit with agentworld proposal state-limit.
+
       - alert: ConflictingVotes
         # Proofs are kept for ever, so only those of the last day count.
         expr: >-

@@ -14,6 +14,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
+from agentworld_core.world.capacity import size_warning, state_limit, state_size
 from agentworld_node.consensus.omissions import OmissionExchange
 from agentworld_node.consensus.progress import Progress
 from agentworld_node.consensus.reconciliation import RevocationComparer
@@ -73,6 +74,9 @@ class FaultFinder:
             yield self._lasting(world_id, "beat_postponed", CRITICAL, problem)
         if problem := self.omissions.action_problem:
             yield self._lasting(world_id, "action_set_aside", WARN, problem)
+        tree = self.ledger.chain.tree
+        if warning := size_warning(state_size(tree), state_limit(tree)):
+            yield self._lasting(world_id, "state_nearly_full", WARN, warning)
         now, report = asyncio.get_running_loop().time(), self.revocation_comparer.report
         if self._waiting[0] != spec.reconcile_interval_ms:
             self._waiting = (spec.reconcile_interval_ms, now)

@@ -71,6 +71,7 @@ DOCUMENT: dict[str, Any] = {
         "bucket_height": 6,
         "bucket_late": "one block is on its way",
     },
+    "state": {"bytes": 4096, "limit_bytes": 65536},
     "evidence": [
         {
             "hash": "9" * 64,
@@ -151,6 +152,8 @@ STATUS = NodeStatus(
     bucket_complete_ms=9,
     bucket_height=6,
     bucket_late="one block is on its way",
+    state_bytes=4096,
+    state_limit_bytes=65536,
     evidence=(
         EvidenceSummary(
             hash="9" * 64,

@@ -128,6 +128,7 @@ class FakeNodes:
         self.roles: dict[str, tuple[str, ...]] = {}
         self.used_percent: dict[str, int] = {}
         """How full the disks of nodes are, for those that are not nearly empty."""
+        self.state_bytes = self.state_limit_bytes = 0
         self.restarts: list[str] = []
         self.proofs: list[Equivocation] = []
         self.progress: dict[str, ProgressVerdict] = {}
@@ -177,6 +178,8 @@ class FakeNodes:
             sync_reason="" if node.synced else self.sync_reason,
             roles=self.roles.get(node.node_id, ("validator", "storage")),
             storage_checked=node.synced,
+            state_bytes=self.state_bytes,
+            state_limit_bytes=self.state_limit_bytes,
             storage_used_percent=self.used_percent.get(node.node_id, 10),
             bucket_complete=self.bucket_ms > 0,
             bucket_problem=self.bucket_problem,

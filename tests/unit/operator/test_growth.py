@@ -110,3 +110,15 @@ async def test_without_a_limit_no_volume_grows_and_nobody_is_told() -> None:
     await harness.settle()
     assert sizes(harness) == ["10Gi"]
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+
+
+async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
+    harness = Harness()
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    harness.nodes.state_bytes, harness.nodes.state_limit_bytes = 799, 1000
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+    harness.nodes.state_bytes = 800
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "StateNearlyFull")
+    assert "agentworld proposal state-limit" in harness.message("World", "aurora", "Degraded")

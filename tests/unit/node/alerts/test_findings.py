@@ -12,6 +12,7 @@ from agentworld_client.status import MemberRevocations, Reconciliation
 from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_alerts
 from agentworld_core.consensus.status import COMPARING, IDLE
 from agentworld_core.manifests.delivery_spec import RevocationSpec
+from agentworld_core.world import capacity
 from agentworld_node.alerts.findings import FaultFinder
 from agentworld_node.alerts.queue import Counters
 from tests.unit.core.consensus.test_evidence import proof
@@ -111,6 +112,17 @@ async def test_a_full_disk_is_no_standstill_of_the_world(node: RunningNode, monk
     delivery = node.node.alerts.delivery
     monkeypatch.setattr(node.node.ledger.persistence, "full", True)
     assert [item.code for item in delivery.find(delivery.settings.content.revocation)] == ["disk_full"]
+
+
+async def test_a_nearly_full_state_is_reported(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert node.node.alerts is not None
+    delivery = node.node.alerts.delivery
+    await eventually(node.node.revocation_comparer.speaks_for_world)
+    assert delivery.find(delivery.settings.content.revocation) == []
+    monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", capacity.state_size(node.node.ledger.chain.tree))
+    (finding,) = delivery.find(delivery.settings.content.revocation)
+    assert (finding.node_id, finding.code) == ("aurora", "state_nearly_full")
+    assert "100 %" in finding.message
 
 
 async def test_work_that_comes_while_a_node_may_not_vote_is_work_that_waits(
