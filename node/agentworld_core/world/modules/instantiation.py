@@ -13,7 +13,6 @@ from agentworld_core.world.modules.sandbox import sections_of
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 
-METERED_WORK = 4
 MAX_ELEMENT_BYTES = 64 * 1024  # enough to fill the largest table
 FREE_ELEMENT_BYTES = 4 * 1024  # rules in Python have less than 1 KiB
 ELEMENT_BYTE_FUEL = 100

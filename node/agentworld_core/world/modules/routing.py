@@ -38,8 +38,9 @@ class Route:
 class Router:
     """Finds the subscribers of triggers. The filters for a trigger are evaluated at most once for each stage."""
 
-    def __init__(self, table: ModuleTable):
+    def __init__(self, table: ModuleTable, check_deadline: Callable[[], None]):
         self._table = table
+        self._check_deadline = check_deadline
         self._routes: dict[tuple[str, tuple[str, ...]], Route] = {}
         self._filtered: dict[tuple[str, Trigger], list[ModuleManifest]] = {}
 
@@ -62,6 +63,7 @@ class Router:
             return route.modules
         modules = self._filtered.get((route.stage, trigger))
         if modules is None:
+            self._check_deadline()
             modules = self._filtered[route.stage, trigger] = [
                 module
                 for module, filters in route.called

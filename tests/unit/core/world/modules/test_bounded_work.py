@@ -11,6 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agentworld_core.errors import Unsupported
+from agentworld_core.ledger.deadline import Clock, Deadline, DeadlineExceeded, TimedSandbox
+from agentworld_core.world.kernel import step
 from agentworld_core.world.modules import execution
 from agentworld_core.world.modules.apply import ModuleTable, open_table
 from agentworld_core.world.modules.documents import kind_matches
@@ -198,3 +200,27 @@ def test_an_object_that_the_block_has_changed_is_encoded_once_however_often_it_i
         assert reader.read(b"object/lamp") is first
     draft.remove(ObjectRecord, "lamp")
     assert reader.read(b"object/lamp") is None
+
+
+# The proposer's deadline
+
+
+@pytest.mark.parametrize(
+    ("subscription", "max_call_rate"),
+    [
+        ({"event_kinds": ["echo.said"], "filters": [{"path": "/payload", "eq": 0}]}, 100),
+        ({"event_kinds": ["echo.said"]}, 0),
+    ],
+    ids=["filtered out", "above the call rate"],
+)
+def test_a_deadline_interrupts_routing_that_makes_no_calls(subscription: dict[str, Any], max_call_rate: int):
+    world = create_world()
+    burst = {"emits": [{"kind": "echo.said", "payload": 0}] * 64}
+    world.install("echo", lambda _: burst, subscriptions=[{"event_kinds": ["agent.moved"]}], limits=MANY_CALLS)
+    world.install("picky", silent, subscriptions=[subscription], limits={**LIMITS, "max_call_rate": max_call_rate})
+    sandbox = TimedSandbox(world.sandbox)
+    clock = Clock(wall_ms=itertools.count().__next__, cpu_ms=lambda: 0)  # a millisecond passes whenever it is read
+    sandbox.deadline = Deadline(clock, 30)
+    with pytest.raises(DeadlineExceeded):
+        step(world.tree, world.next_input([world.signed("ada", "agent.move", {"to": [1, 0]})]), sandbox)
+    assert len(world.sandbox.calls) == 1
