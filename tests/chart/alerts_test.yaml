@@ -96,6 +96,18 @@ tests:
         eval_time: 4h
         exp_samples: [{labels: '{alertname="BackupOld", agentworld_dev_world="late"}', value: 1}]
 
+  - name: one node that has suspended pruning raises the alert for its world
+    interval: 1m
+    input_series:
+      - {series: 'agentworld_pruning_suspended{namespace="a",agentworld_dev_world="x",pod="x-0"}', values: 1x30}
+      - {series: 'agentworld_pruning_suspended{namespace="a",agentworld_dev_world="x",pod="x-1"}', values: 0x30}
+      - {series: 'agentworld_pruning_suspended{namespace="a",agentworld_dev_world="y",pod="y-0"}', values: 0x30}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname, agentworld_dev_world) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="PruningSuspended", agentworld_dev_world="x"}', value: 1}]
+
   - name: an operator that is gone is missed, one that was never there is not
     interval: 1m
     input_series:

@@ -106,6 +106,17 @@ groups:
             Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. Under Storage,
             Bucket Problem says why nodes cannot write to the bucket, and what to do.
 
+      - alert: PruningSuspended
+        # One node is enough: only the node that was asked for a damaged block knows of the damage.
+        expr: max by (namespace, agentworld_dev_world) (agentworld_pruning_suspended) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The bucket of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} does not return pruned blocks, so volumes grow.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. Under Storage,
+            Bucket Problem names the cause and the remedy.
+
       - alert: AlertsUndelivered
         expr: agentworld_dead_letters > 0
         for: 15m

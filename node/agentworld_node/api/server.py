@@ -21,7 +21,16 @@ from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, 
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value
 from agentworld_core.consensus.equivocation import evidence_id
-from agentworld_core.errors import AgentWorldError, Busy, InvalidField, MalformedEncoding, NonceUsed, NotFound, TooLarge
+from agentworld_core.errors import (
+    AgentWorldError,
+    Busy,
+    InvalidField,
+    MalformedEncoding,
+    NonceUsed,
+    NotFound,
+    ReceiptPruned,
+    TooLarge,
+)
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import (
     ActionEnvelope,
@@ -196,7 +205,15 @@ async def _with_earlier(node: Node, action: ActionEnvelope, result: SubmitResult
         earlier = await node.history.receipt(action.action_id) if isinstance(result, NonceUsed) else None
     except Busy as error:
         return error
-    return result if earlier is None else Accepted(earlier, duplicate=True)
+    if earlier is not None:
+        return Accepted(earlier, duplicate=True)
+    prunes = node.settings_file.content.storage.prune_to_bucket or node.pruned.height > 0
+    if prunes and type(result) is NonceUsed:
+        # Clients sign an action again after nonce_used, which would repeat one that is in a pruned block.
+        message = "is already used, by another action or by this one in a pruned block"
+        remedy = "sign the action again only if you have not sent it before; otherwise check the state or the events"
+        return ReceiptPruned(message, field="nonce", value=action.nonce, remedy=remedy)
+    return result
 
 
 def _actions(content_type: str, body: bytes) -> tuple[list[ActionEnvelope], bool]:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from agentworld_client.documents import events_document
@@ -245,9 +246,12 @@ class History:
         storing |= {peer.peer_id for peer in self.listed() if peer.stores}
         question = GetContents(self.ledger.genesis.world_id, tuple(sorted(wanted)), None)
 
-        async def take(_peer_id: str, answer: bytes) -> None:
-            if check_contents(question, decode(Contents, answer, limit=ANSWER_BYTES)).keys() != wanted:
-                raise NotFound("has not both of the blocks", field="height", value=first)
+        async def take(peer_id: str, answer: bytes) -> None:
+            missing = wanted - check_contents(question, decode(Contents, answer, limit=ANSWER_BYTES)).keys()
+            if missing:
+                # A node that has pruned the first block reads its bucket only if it has nothing else to answer with.
+                again = GetContents(question.world_id, tuple(missing), None)
+                await self.content.asker.ask(GET_CONTENT, encode(again), partial(_check_answer, again), peers=[peer_id])
 
         peers = [peer_id for peer_id in self.content.asker.network.connected() if peer_id in storing]
         try:
@@ -327,6 +331,12 @@ class History:
                 height = bundle.block.height
                 raise HashMismatch("is not the block that the next one names", field="height", value=height)
             following = bundle.block
+
+
+async def _check_answer(question: GetContents, _peer_id: str, answer: bytes) -> None:
+    """Raise NotFound unless the answer has the one blob that the question asks for."""
+    if not check_contents(question, decode(Contents, answer, limit=ANSWER_BYTES)):
+        raise NotFound("does not have the block", field="ids", value=question.ids[0])
 
 
 async def _try_peers(request: Awaitable[T], bucket_error: BucketUnavailable) -> T:

@@ -33,7 +33,7 @@ from agentworld_client.bucket_pages import (
     verified_page_name,
 )
 from agentworld_client.bucket_source import BucketSource
-from agentworld_client.object_store import ObjectStore, opened
+from agentworld_client.object_store import ChecksumWanted, ObjectStore, opened
 from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
@@ -111,6 +111,8 @@ class Pruner:
     async def _run_once(self) -> None:
         try:
             await self._check_and_prune()
+        except ChecksumWanted:
+            self.bucket.wants_checksums = self.bucket.spec()  # the next attempt sends them
         except AgentWorldError as error:
             if self.ledger.failure is not None:
                 raise

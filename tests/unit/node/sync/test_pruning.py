@@ -24,7 +24,7 @@ from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.sync import bucket, bucket_index, last_copy, pruned_history, pruning
 from agentworld_node.sync.history import History
 from agentworld_node.sync.regaining import regain_snapshot
-from tests.unit.node.material import registrations
+from tests.unit.node.material import agent, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, get
 from tests.unit.node.storage.damage import lose_blob
 from tests.unit.node.sync.test_bucket import SPEC, write_key
@@ -165,6 +165,17 @@ async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(prun
     assert gateway.node.ledger.begun_at == 9
     await pruned.assert_serves_history(gateway)
     assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
+
+
+async def test_a_gateway_prunes_blocks_that_are_partly_on_a_storage_node_and_partly_in_the_bucket(
+    pruned: PruningWorld,
+) -> None:
+    gateway = await pruned.start("g0", roles=("gateway",))
+    await pruned.world.height(10)
+    await eventually(lambda: gateway.node.ledger.first_height <= 7, what="the gateway has its recent blocks")
+    assert await gateway.node.history.is_stored_elsewhere(7, 9)
+    pruned.store.delete(blob_name(gateway.node.ledger.ids_at(7)[0]))
+    assert not await gateway.node.history.is_stored_elsewhere(7, 9)
 
 
 async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
@@ -355,3 +366,28 @@ async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: Prunin
     await regain_snapshot(material.config("v0"), lost.value, network=pruned.world.network("v0"), patience_seconds=5)
     await pruned.start("v0")
     await pruned.grow(11)
+
+
+async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
+    # The move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
+    (mover,), (registration,) = registrations(1, prefix="mover")
+    move = mover.act("agent.move", {"to": [7, 7]})
+    await unpruned.world.commit("v0", [registration, move])
+    unpruned.configure()
+    await unpruned.grow(16)
+    await unpruned.pruned_through(12)
+    await unpruned.validator.stop()  # a running node has the receipts of its last 64 blocks in memory
+    node = (await unpruned.start("v0")).node
+    await eventually(lambda: node.not_ready() is None, what="the node is ready")
+    assert (await get(unpruned.validator.url, f"/v1/actions/{move.action_id}"))[0] == 404
+    async with unpruned.validator.client() as client:
+        (result,) = await client.submit([move], wait=True)
+    assert result.get("error", {}).get("code") == "receipt_pruned", result
+    assert unpruned.validator.height == 16
+
+
+async def test_a_new_action_whose_nonce_another_program_has_used_is_still_signed_again(pruned: PruningWorld) -> None:
+    late = agent("a0").act("agent.move", {"to": [7, 7]})
+    await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])
+    (receipt,) = await pruned.world.commit("v0", [late])
+    assert receipt["action_id"] != late.action_id
