@@ -22,6 +22,7 @@ from agentworld_node.api.limits import (
     MAX_FILTER_CHARACTERS,
     MAX_HEIGHT,
     ApiLimits,
+    in_decoder_thread,
 )
 from agentworld_node.api.requests import JSON, integer, number, packed, takes_gzip
 from agentworld_node.async_tools import offload
@@ -113,7 +114,7 @@ async def block_events(node: Node, height: int) -> dict[str, Any]:
     """Returns a committed block with its events, from a peer where this node no longer has it."""
     if height < node.ledger.first_height:
         return await node.history.block_events(height)
-    return await asyncio.to_thread(node.ledger.block_events, height)
+    return await in_decoder_thread(node.ledger.block_events, height)
 
 
 async def _read(
@@ -122,9 +123,9 @@ async def _read(
     """Returns the next few wanted blocks before a height as JSON, where to go on, and how many it has read."""
     if start < node.ledger.first_height:
         block = await node.history.block_events(start)
-        text = await asyncio.to_thread(lambda: BlockText(block).of(wanted))
+        text = await in_decoder_thread(lambda: BlockText(block).of(wanted))
         return ([] if text is None else [(start, text)]), start + 1, 1
-    return await asyncio.to_thread(_read_own, node.ledger, start, end, wanted, min(most, BLOCKS_TOGETHER))
+    return await in_decoder_thread(_read_own, node.ledger, start, end, wanted, min(most, BLOCKS_TOGETHER))
 
 
 def _read_own(

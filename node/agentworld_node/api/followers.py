@@ -12,7 +12,7 @@ from typing import Any
 
 from agentworld_client.events import EVERYTHING, EventFilter, actors_of, index_of
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.api.limits import MAX_HEIGHT
+from agentworld_node.api.limits import MAX_HEIGHT, in_decoder_thread
 from agentworld_node.async_tools import rest
 from agentworld_node.node import Node
 
@@ -160,7 +160,7 @@ class Followers:
                 continue
             height, block = self.height + 1, None
             try:
-                block = await asyncio.to_thread(self._read, height)
+                block = await in_decoder_thread(self._read, height)
             except AgentWorldError:
                 told = self._all()  # each finds out for itself why, or gets it from a peer
             else:

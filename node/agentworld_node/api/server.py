@@ -65,6 +65,7 @@ from agentworld_node.api.limits import (
     ApiLimits,
     ClientRates,
     Readers,
+    in_decoder_thread,
     server_log,
     while_serving,
 )
@@ -458,12 +459,15 @@ async def state_entries(request: web.Request) -> web.Response:
     async with request.app[LIMITS].large_response(request, is_slow=_may_need_past_state(request)):
         since = await _moment(request, "since") if "since" in request.query else None  # from which the other is near
         moment = await _moment(request)
-        found = await asyncio.to_thread(
-            moment.entries, prefix, after=after, limit=limit, max_bytes=MAX_ENTRIES_BYTES, since=since
-        )
-        if found["next"] is not None:
+
+        def encode_page() -> tuple[bytes, bool]:
+            page = moment.entries(prefix, after=after, limit=limit, max_bytes=MAX_ENTRIES_BYTES, since=since)
+            return json.dumps(page).encode(), page["next"] is not None
+
+        body, has_more = await in_decoder_thread(encode_page)
+        if has_more:
             request.app[NODE].past_states.keep(moment)
-        return await packed(request, await asyncio.to_thread(lambda: json.dumps(found).encode()))
+        return await packed(request, body)
 
 
 async def description(request: web.Request) -> web.Response:
