@@ -11,11 +11,11 @@ import sys
 import time
 from pathlib import Path
 
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import ROWS, RULES
 from tests.help_texts import listed
 from tests.integration.blackbox import handover, isolation
-from tests.integration.blackbox.checker import CHECKS, judge
-from tests.integration.blackbox.nemesis import KINDS, plan, restarts
+from tests.integration.blackbox.checker import CHECKS, OVERLOAD_KINDS, judge
+from tests.integration.blackbox.nemesis import INPUT_KINDS, KINDS, plan, restarts
 from tests.integration.blackbox.storm import Storm, note_accusations, note_errors, table, usage_table
 from tests.integration.blackbox.world import LONGER, Running, Setup, running
 
@@ -55,7 +55,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--seed", type=int, default=1, help="what is done, and to whom, follows from it")
     parser.add_argument("--minutes", type=float, default=30.0, help="for how long faults or hand-overs follow")
-    parser.add_argument("--kinds", default="", help="faults, by comma (default: all of those below)")
+    parser.add_argument(
+        "--kinds",
+        default="",
+        help=f"faults, by comma (default: all; with --code or --rules below {ROWS}, not {', '.join(OVERLOAD_KINDS)})",
+    )
     parser.add_argument("--once", action="store_true", help="each fault once, alone and short, and no more")
     parser.add_argument("--hold", type=float, default=0.0, help="seconds that each fault lasts (default: drawn)")
     parser.add_argument("--restart-every", type=float, default=0.0, metavar="SECONDS", help="restarts, no other faults")
@@ -79,10 +83,20 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--folder", type=Path, default=BUILD, help="where runs have their folders")
     parser.add_argument("--keep", action="store_true", help="keep logs and history of a run without violations too")
     options = parser.parse_args(arguments)
-    unknown = [kind for kind in options.kinds.split(",") if kind and kind not in KINDS]
-    if unknown:
-        parser.error(f"--kinds: {unknown[0]} is not one of {', '.join(KINDS)}")
+    options.kinds = tuple(options.kinds.split(",")) if options.kinds else default_kinds(options)
+    for kind in options.kinds:
+        if kind not in KINDS:
+            parser.error(f"--kinds: {kind} is not one of {', '.join(KINDS)}")
+        if kind in INPUT_KINDS and options.rules < ROWS:
+            parser.error(f"--kinds: the modules of {kind} keep rows, which needs --rules {ROWS} or higher")
     return options
+
+
+def default_kinds(options: argparse.Namespace) -> tuple[str, ...]:
+    """Return all faults, except overload if the world may have nodes of a release that does not survive it."""
+    if options.code or options.rules < ROWS:
+        return tuple(kind for kind in KINDS if kind not in OVERLOAD_KINDS)
+    return tuple(KINDS)
 
 
 async def run(path: Path, options: argparse.Namespace) -> int:
@@ -101,6 +115,7 @@ async def run(path: Path, options: argparse.Namespace) -> int:
         loss=options.loss,
         parameters=dataclasses.replace(LONGER, rules=options.rules, beat_ms=beat_ms),
         code=str(options.code.absolute()) if options.code else "",
+        costly=not options.handover and not options.restart_every and any(k in INPUT_KINDS for k in options.kinds),
     )
     say(f"seed {options.seed}, {options.nodes} validators, {options.clients} clients, load {os.getloadavg()[0]:.1f}")
     async with running(path, setup) as world:
@@ -131,7 +146,7 @@ async def run(path: Path, options: argparse.Namespace) -> int:
 
 async def storm(world: Running, options: argparse.Namespace, say) -> None:
     """Brings faults about, for the minutes of the options or each of them once."""
-    kinds = tuple(options.kinds.split(",")) if options.kinds else tuple(KINDS)
+    kinds = options.kinds
     faults = plan(options.seed, tuple(world.cluster.nodes), kinds)
     raging = Storm(world, options.patience, say)
     if options.restart_every:

@@ -27,6 +27,10 @@ CHECKS = {
     "UNEQUAL": "nodes have different ledgers in the end",
     "REPLAY": "replay from outside gives another head",
     "STUCK": "no action was acknowledged in time after all was healed",
+    "HALTED": "no block came for half of --patience during expensive actions, a failing beat or CPU starvation",
+    "DELAYED": "light actions waited behind another client's expensive actions",
+    "REFUSED": "a correct action was refused or set aside",
+    "UNCORRECTED": "corrected rules were not committed in time while the beat failed, or beats did not resume",
     "UNREADY": "a node was not ready in time after all was healed",
     "SILENT": "a node without room for data did not say so",
     "EXIT": "a node ended that nobody had told to, or did not end well that was told to",
@@ -42,6 +46,10 @@ ALLOWED = {"memory": 16, "disk": 176, "descriptors": 16}
 The log drops blocks by segments of 16 MiB, and with them go blobs of twice that size. Small blobs that are gone leave
 the disk when their pack of 128 MiB is full.
 """
+# These faults leave all nodes running and connected, so the world must keep committing blocks while they last.
+OVERLOAD_KINDS = ("expensive", "beat", "starve")
+# A light action should be in one of the next three blocks. Two more are allowed because the runner sees blocks late.
+MAX_BLOCKS_WAITED = 5
 FEW = 5
 """Violations of one kind that are named; one mistake may show in ten thousand places."""
 
@@ -75,6 +83,9 @@ def judge(history: History, *, patience: float) -> list[Violation]:
         _equal(history.ledgers),
         _replay(history, ledger),
         _stuck(history, patience),
+        _halted(history, max_gap=patience / 2),
+        _delayed(history, ledger),
+        _refused(history),
         _growing(history.usage),
         (Violation(check, says) for check, says in history.noted),
     )
@@ -203,6 +214,60 @@ def _stuck(history: History, patience: float) -> Iterator[Violation]:
         if not again and (took is None or took > patience):
             says = "never" if took is None else f"after {took:.1f} s"
             yield Violation("STUCK", f"{trouble.kind} of {', '.join(trouble.nodes)}: healed, and {says} an action")
+
+
+def _halted(history: History, *, max_gap: float) -> Iterator[Violation]:
+    for trouble in history.troubles:
+        if trouble.kind in OVERLOAD_KINDS and (gap := longest_block_gap(history, trouble)) > max_gap:
+            yield Violation("HALTED", f"{trouble.kind} of {', '.join(trouble.nodes)}: no block for {gap:.1f} s")
+
+
+def _delayed(history: History, ledger: Sequence[Block]) -> Iterator[Violation]:
+    """Report a flood if most of its blocks were committed while a light action waited for too long.
+
+    A single late action proves nothing: its node may have stalled on a busy machine. A mempool that serves actions in
+    order of arrival, however, keeps the light clients waiting during almost all of the flood.
+    """
+    expensive = set(history.expensive)
+    seen = _first_seen(history)
+    for trouble in history.troubles:
+        if trouble.kind != "expensive":
+            continue
+        flood_heights = [
+            block.height
+            for block in ledger
+            if trouble.began <= seen.get(block.height, -1) <= trouble.healed and expensive.intersection(block.actions)
+        ]
+        unfair_heights: set[int] = set()
+        for ack in history.acknowledged:
+            sent = history.sent.get(ack.action_id, ack.began)
+            waited_for = [height for height in flood_heights if sent < seen[height] and height < ack.height]
+            if len(waited_for) > MAX_BLOCKS_WAITED:
+                unfair_heights.update(waited_for)
+        if 2 * len(unfair_heights) > len(flood_heights):
+            yield Violation("DELAYED", f"by {len(unfair_heights)} of the {len(flood_heights)} blocks of a flood")
+
+
+def _refused(history: History) -> Iterator[Violation]:
+    for ack in history.acknowledged:
+        if ack.refusal:
+            yield Violation("REFUSED", f"{ack.action_id} at height {ack.height}: {ack.refusal}")
+    for action_id in history.set_aside:
+        yield Violation("REFUSED", f"{action_id} was set aside")
+
+
+def _first_seen(history: History) -> dict[int, float]:
+    """Return, for each height, the time at which a client first saw it."""
+    seen: dict[int, float] = {}
+    for item in itertools.chain(history.acknowledged, history.reads, *history.follows.values()):
+        seen[item.height] = min(item.ended, seen.get(item.height, item.ended))
+    return seen
+
+
+def longest_block_gap(history: History, trouble: Trouble) -> float:
+    """Return the longest time during a trouble in which no client saw a new block, in seconds."""
+    times = sorted(at for at in _first_seen(history).values() if trouble.began < at < trouble.healed)
+    return max(later - earlier for earlier, later in itertools.pairwise([trouble.began, *times, trouble.healed]))
 
 
 def _growing(usage: Sequence[Usage]) -> Iterator[Violation]:

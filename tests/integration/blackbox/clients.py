@@ -84,12 +84,20 @@ class Clients:
             self._refused(error.code)
             return False
         if answer.get("status") != "committed":
-            self._refused(str(answer.get("error", {}).get("code", answer.get("status"))))
+            code = str(answer.get("error", {}).get("code", answer.get("status")))
+            self._refused(code)
+            if code == "set_aside" and action.action_id not in self.history.set_aside:
+                self.history.set_aside.append(action.action_id)
             return False
-        ended = time.monotonic()
-        self.history.acknowledged.append(
-            Acknowledged(action_id=action.action_id, height=int(answer["height"]), node=name, began=began, ended=ended)
+        acknowledged = Acknowledged(
+            action_id=action.action_id,
+            height=int(answer["height"]),
+            node=name,
+            began=began,
+            ended=time.monotonic(),
+            refusal="" if answer["ok"] else f"{answer['code']}: {answer['message']}",
         )
+        self.history.acknowledged.append(acknowledged)
         return True
 
     def _refused(self, code: str) -> None:

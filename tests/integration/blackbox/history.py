@@ -10,13 +10,17 @@ from pathlib import Path
 
 @dataclass(frozen=True, kw_only=True)
 class Acknowledged:
-    """A gateway said that an action is committed, in an answer to a request of ``began`` that came at ``ended``."""
+    """A gateway said that an action is committed, in an answer to a request of ``began`` that came at ``ended``.
+
+    ``refusal`` is the code and message of the receipt if the world refused the action.
+    """
 
     action_id: str
     height: int
     node: str
     began: float
     ended: float
+    refusal: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -72,12 +76,15 @@ class History:
     """All of a run.
 
     ``signed`` has the actions of agents that wait for no answer, in the order in which they signed them.
+    ``expensive`` has the actions of the fault "expensive", and ``set_aside`` the light actions that a node set aside.
     ``replayed`` is height and state root as ``agentworld verify --replay`` says them; ``noted`` is what the runner saw
     itself and that must not be: a check's name, and what there was.
     """
 
     sent: dict[str, float] = field(default_factory=dict)
     signed: dict[str, list[str]] = field(default_factory=dict)
+    expensive: list[str] = field(default_factory=list)
+    set_aside: list[str] = field(default_factory=list)
     acknowledged: list[Acknowledged] = field(default_factory=list)
     reads: list[Read] = field(default_factory=list)
     follows: dict[str, list[Read]] = field(default_factory=dict)

@@ -19,6 +19,8 @@ SOURCE = Path(__file__).with_name("clock.c")
 NAMESPACES = Path("/run/netns")
 # Addresses that are set apart for tests of networks (RFC 2544); the runner is the first.
 RUNNER = "198.18.0.1"
+# The runner's second address, from which floods are sent.
+FLOODER = "198.18.0.2"
 P2P_PORT, HTTP_PORT = 4001, 8080
 PAGE = 4096
 
@@ -44,6 +46,7 @@ def open_network() -> None:
     run("ip", "link", "set", "lo", "up")
     run("ip", "link", "add", "hub", "type", "bridge")
     run("ip", "addr", "add", f"{RUNNER}/24", "dev", "hub")
+    run("ip", "addr", "add", f"{FLOODER}/24", "dev", "hub")
     run("ip", "link", "set", "hub", "up")
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from tests.integration.blackbox.machines import RUNNER, Link, Machine, addresses
+from tests.integration.blackbox.throttle import Throttle
 from tests.integration.node.cluster_of_nodes import until
 
 HOUR = 3600
@@ -36,8 +37,15 @@ KINDS = {
     "disk": "no byte is free in the data folder",
     "disks": "no byte is free at two nodes",
     "clock": "the wall clock is an hour off, or half a minute",
+    "expensive": "expensive actions: a client floods the world with actions that need much fuel or CPU time",
+    "beat": "failing beat: governance activates rules that exhaust fuel or time at every beat, then corrects them",
+    "starve": "CPU starvation: the writer or all nodes get a few hundredths of a core, with a backlog of actions",
 }
-SPANS = {"blink": (0.5, 2.0), "rift": (40.0, 70.0)}
+# Faults that `overload.py` submits as input. Nothing is done to a machine for them.
+INPUT_KINDS = ("expensive", "beat")
+# "beat" and "starve" last longer than the gap between blocks that the checker allows by default.
+SPANS = {"blink": (0.5, 2.0), "rift": (40.0, 70.0), "beat": (16.0, 20.0), "starve": (20.0, 30.0)}
+MILLICORES = (40, 80)
 SPAN = (4.0, 10.0)
 
 
@@ -56,6 +64,8 @@ class Fault:
 
     def __str__(self) -> str:
         amount = f" by {self.amount}" if self.amount else ""
+        if self.kind == "starve":
+            amount = f" to {self.amount / 1000:g} cores"
         return f"{self.kind}{amount} of {', '.join(self.nodes)} for {self.seconds:.1f} s"
 
 
@@ -71,6 +81,8 @@ def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
         "shatter": many,
         "loss": many,
         "disks": many[:2],
+        "expensive": many,
+        "beat": many,
     }.get(kind, (one,))
     if kind in ("kill", "freeze") and rng.random() < 0.3:
         nodes = many[:2]
@@ -79,6 +91,9 @@ def draw(rng: random.Random, kind: str, names: Sequence[str]) -> Fault:
         "narrow": rng.choice((10_000, 50_000)),
         "clock": rng.choice((HOUR, -HOUR, 30, -30)),
     }.get(kind, 0)
+    if kind == "starve":
+        nodes = many if rng.random() < 0.7 else (WRITER,)
+        amount = rng.choice(MILLICORES)
     return Fault(kind=kind, nodes=nodes, seconds=seconds, amount=amount)
 
 
@@ -106,6 +121,8 @@ class Nemesis:
     def __init__(self, machines: Mapping[str, Machine]):
         self._machines = machines
         self._restart: dict[str, None] = {}
+        self._frozen: set[str] = set()
+        self._throttles: dict[str, Throttle] = {}
 
     def ended(self, name: str) -> bool:
         """True for a machine whose node was killed or told to end, until all is healed."""
@@ -124,21 +141,29 @@ class Nemesis:
                 if machine.runs:
                     machine.signal(signal.SIGTERM if fault.kind == "terminate" else signal.SIGKILL)
         elif fault.kind in ("blink", "freeze"):
+            self._frozen.update(names)
+            self._unthrottle(names)  # a throttle would wake the process up again
             for machine in chosen:
                 if machine.runs:
                     machine.signal(signal.SIGSTOP)
+        elif fault.kind == "starve":
+            for machine in chosen:
+                if machine.name not in self._frozen and machine.name not in self._throttles:
+                    self._throttles[machine.name] = Throttle(machine, fault.amount / 1000)
         elif fault.kind in ("disk", "disks"):
             for machine in chosen:
                 await asyncio.to_thread(machine.fill_disk)
         elif fault.kind == "clock":
             for machine in chosen:
                 machine.set_clock(fault.amount)
-        else:
+        elif fault.kind not in INPUT_KINDS:
             for name, link in self._links(fault, names).items():
                 await asyncio.to_thread(self._machines[name].hear, link)
 
     async def heal(self) -> None:
         """Undoes everything: all run and answer, all hear each other, disks have room, clocks are right."""
+        self._unthrottle(list(self._throttles))
+        self._frozen.clear()
         for name, machine in self._machines.items():
             if machine.runs:
                 machine.signal(signal.SIGCONT)
@@ -153,6 +178,11 @@ class Nemesis:
         for name in self._restart:
             await until(self._machines[name].answers, f"{name} answers", seconds=START_SECONDS)
         self._restart.clear()
+
+    def _unthrottle(self, names: Sequence[str]) -> None:
+        for name in names:
+            if name in self._throttles:
+                self._throttles.pop(name).stop()
 
     def _links(self, fault: Fault, names: Sequence[str]) -> dict[str, Link]:
         """What each machine hears while the fault lasts; those that are not named hear everything."""

@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from tests.integration.blackbox.checker import ALLOWED, recovery
+from tests.integration.blackbox.checker import ALLOWED, OVERLOAD_KINDS, longest_block_gap, recovery
 from tests.integration.blackbox.history import Trouble
 from tests.integration.blackbox.nemesis import Fault, Nemesis
+from tests.integration.blackbox.overload import Overload
 from tests.integration.blackbox.world import Running
 from tests.integration.node.cluster_of_nodes import until
 
@@ -34,9 +35,11 @@ class Storm:
     calm: float = 2.0
     every: float = 0.0
     _nemesis: Nemesis = field(init=False)
+    _overload: Overload = field(init=False)
 
     def __post_init__(self) -> None:
         self._nemesis = Nemesis(self.world.cluster.machines)
+        self._overload = Overload(self.world, timeout=self.patience, say=self.say)
 
     async def rage(self, plan: Iterable[Sequence[Fault]], *, until_time: float) -> None:
         """Goes through the plan until it or the time is over."""
@@ -50,6 +53,10 @@ class Storm:
 
     async def _trouble(self, faults: Sequence[Fault]) -> None:
         began = time.monotonic()
+        # Input comes first, while the world can still accept it.
+        for fault in faults:
+            await self._overload.start(fault)
+        struck = time.monotonic()
         writer = await self._writer()
         befallen: dict[str, None] = {}
         for fault in faults:
@@ -58,9 +65,13 @@ class Storm:
             await self._nemesis.strike(fault, names)
         if [fault.kind for fault in faults] in (["disk"], ["disks"]):
             await self._says_full(list(befallen))
-        await asyncio.sleep(max(0.0, began + max(fault.seconds for fault in faults) - time.monotonic()))
+        await asyncio.sleep(max(0.0, struck + max(fault.seconds for fault in faults) - time.monotonic()))
         self._note_exits()
         await self._nemesis.heal()
+        if self._overload.is_active:
+            if len(faults) > 1:  # the node that governance talks to may just have been restarted
+                await self.world.all_ready(seconds=self.patience)
+            await self._overload.finish()
         kind = "+".join(fault.kind for fault in faults)
         trouble = Trouble(kind=kind, nodes=tuple(befallen), began=began, healed=time.monotonic())
         history = self.world.history
@@ -77,6 +88,8 @@ class Storm:
             f"{'commits' if commits else 'DOES NOT COMMIT'}, {'all' if ready else 'NOT ALL'} ready {took:.1f} s after"
         )
         quiet = f"longest silence {silence(self.world, trouble):.1f} s"
+        if kind in OVERLOAD_KINDS:
+            quiet += f", at most {longest_block_gap(history, trouble):.1f} s between blocks"
         self.say(f"{'; '.join(map(str, faults))} (writer {writer}): {quiet}, {well}")
 
     async def _writer(self) -> str:

@@ -13,12 +13,13 @@ from tests.integration.blackbox.checker import ALLOWED
 from tests.integration.blackbox.isolation import RunFolder, remove_leftovers
 from tests.integration.blackbox.machines import RUNNER, Link
 from tests.integration.blackbox.nemesis import KINDS, START_SECONDS, plan, restarts
+from tests.integration.blackbox.throttle import PERIOD_SECONDS, Quota
 from tests.integration.node.cluster_of_nodes import until
 
 NAMES = ("v0", "v1", "v2", "v3")
 MODULE = (sys.executable, "-m", "tests.integration.blackbox")
 ROOT = Path(__file__).parents[3]
-SHORT = "freeze,isolate,split,kill,disk,clock"
+SHORT = "freeze,isolate,split,kill,disk,clock,expensive,beat,starve"
 
 
 async def start(*words: str) -> asyncio.subprocess.Process:
@@ -38,7 +39,8 @@ async def test_a_short_run_of_faults_loses_doubles_and_forks_nothing(tmp_path: P
     print(said)
     assert process.returncode == 0, said
     assert said.splitlines()[-1].startswith("blackbox: ok seed=3 nodes=4")
-    assert "faults=6" in said
+    assert "faults=9" in said
+    assert "the beat 'fuel' was corrected" in said
     for kind in ALLOWED:
         assert re.search(rf"^g0 {kind}( +[0-9]+){{10}}$", said, re.MULTILINE), said
     assert inside(tmp_path) == []
@@ -103,6 +105,15 @@ def test_restarts_take_turns_and_are_crashes_and_stops() -> None:
     (*found,) = itertools.islice(restarts(NAMES), 2 * len(NAMES))
     assert [fault.nodes[0] for (fault,) in found] == [*NAMES, *NAMES]
     assert [fault.kind for (fault,) in found] == ["kill"] * len(NAMES) + ["terminate"] * len(NAMES)
+
+
+def test_a_quota_holds_a_busy_process_to_its_cores_even_after_a_long_idle_time() -> None:
+    quota = Quota(cores=0.04, wall_seconds=-1000.0, cpu_seconds=0.0)
+    poll_seconds, cpu_seconds = 0.01, 0.0
+    for poll in range(10_000):
+        if quota.allows_running(wall_seconds=poll * poll_seconds, cpu_seconds=cpu_seconds):
+            cpu_seconds += poll_seconds
+    assert abs(cpu_seconds - 0.04 * 100) < PERIOD_SECONDS
 
 
 def test_a_link_names_whom_it_does_not_hear_and_spares_the_runner() -> None:

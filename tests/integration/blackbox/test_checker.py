@@ -169,6 +169,31 @@ def stuck_for_ever(history: History) -> None:
     history.acknowledged = [ack for ack in history.acknowledged if ack.ended < 6]
 
 
+def halted(history: History, kind: str = "starve") -> None:
+    history.troubles.append(Trouble(kind=kind, nodes=NODES, began=15.5, healed=HEIGHT + PATIENCE))
+    late = Acknowledged(action_id="a20", height=HEIGHT, node="v1", began=20.0, ended=HEIGHT + PATIENCE + 1)
+    history.acknowledged.append(late)
+
+
+def flood(history: History, *, waits_from: int, waits_until: int) -> None:
+    """Add a flood in the blocks 3 to 18, and make one light action wait from one height to another."""
+    history.troubles = [Trouble(kind="expensive", nodes=NODES, began=2.5, healed=18.5)]
+    history.expensive = [f"b{height}" for height in range(3, 19)]
+    history.sent[f"a{waits_until}"] = waits_from - 0.5
+
+
+def delayed(history: History) -> None:
+    flood(history, waits_from=4, waits_until=19)
+
+
+def refused(history: History) -> None:
+    history.acknowledged[5] = dataclasses.replace(history.acknowledged[5], refusal="rule_failed: purses failed")
+
+
+def set_aside(history: History) -> None:
+    history.set_aside.append("a5")
+
+
 def noted(history: History) -> None:
     history.noted.append(("EXIT", "v2"))
 
@@ -220,6 +245,10 @@ MISTAKES: list[tuple[Callable[[History], None], set[str]]] = [
     (not_replayed, {"REPLAY"}),
     (stuck_for_long, {"STUCK"}),
     (stuck_for_ever, {"STUCK"}),
+    (halted, {"HALTED"}),
+    (delayed, {"DELAYED"}),
+    (refused, {"REFUSED"}),
+    (set_aside, {"REFUSED"}),
     (noted, {"EXIT"}),
     (leaking, {"GROWS"}),
     (never_pruned, {"GROWS"}),
@@ -250,8 +279,20 @@ def test_a_planted_mistake_is_named(plant: Callable[[History], None], checks: se
 
 
 def test_every_check_of_the_judge_has_a_planted_mistake() -> None:
-    noted_by_the_runner = {"UNREADY", "SILENT", "TRACE", "ACCUSED"}
+    noted_by_the_runner = {"UNREADY", "SILENT", "TRACE", "ACCUSED", "UNCORRECTED"}
     assert set().union(*(checks for _, checks in MISTAKES)) | noted_by_the_runner == set(CHECKS)
+
+
+def test_blocks_may_stop_when_starvation_comes_with_another_fault() -> None:
+    history = right()
+    halted(history, "starve+split")
+    assert checks_of(history) == set()
+
+
+def test_one_late_action_during_a_flood_is_tolerated() -> None:
+    history = right()
+    flood(history, waits_from=4, waits_until=11)
+    assert checks_of(history) == set()
 
 
 def test_caches_and_windows_may_fill_and_empty() -> None:

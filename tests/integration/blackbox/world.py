@@ -19,6 +19,7 @@ from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.world.state import NONCES_GROW, ROWS
 from agentworld_sandbox.scripts import build_script
 from tests.clock import clock
+from tests.integration.blackbox import costly_modules
 from tests.integration.blackbox.checker import late_ones
 from tests.integration.blackbox.clients import Clients
 from tests.integration.blackbox.history import Block, History
@@ -40,7 +41,7 @@ class Setup:
     """How large a world is: validators, clients, the pause of a client between actions, bytes of each disk.
 
     ``gateways`` keep a window of the blocks. Of a hundred packets between nodes ``loss`` are always lost. Every second
-    node runs with other ``code``, a folder of modules.
+    node runs with other ``code``, a folder of modules. A ``costly`` world has the modules of ``costly_modules.py``.
     """
 
     seed: int
@@ -48,6 +49,7 @@ class Setup:
     gateways: int = 0
     loss: int = 0
     code: str = ""
+    costly: bool = False
     clients: int = 6
     pause: float = 0.05
     disk_bytes: int = 512 * 1024 * 1024
@@ -63,10 +65,12 @@ class Setup:
         return tuple(f"g{number}" for number in range(self.gateways))
 
 
-def _modules(parameters: Parameters) -> list[GenesisModule]:
+def _modules(setup: Setup) -> list[GenesisModule]:
     """What acts when time passes, and when somebody moves, as far as the rules of the world allow it."""
-    found = [clock()] if parameters.beat_ms else []
-    if parameters.rules >= ROWS:
+    found = [clock()] if setup.parameters.beat_ms else []
+    if setup.costly:
+        found += costly_modules.genesis_modules()
+    if setup.parameters.rules >= ROWS:
         code, manifest = build_script("purses.py", Path(__file__).with_name("purses.py").read_bytes())
         found.append(genesis_module(manifest, code))
     return found
@@ -82,7 +86,7 @@ class MachineMaterial(Material):
             others=setup.gateway_names,
             parameters=setup.parameters,
             lease=setup.lease,
-            modules=_modules(setup.parameters),
+            modules=_modules(setup),
         )
 
     def place(self, machines: list[Machine]) -> None:
