@@ -184,9 +184,12 @@ class MempoolSpec:
 
     RULES: ClassVar = (Rule("self.maxPerActor <= self.maxActions", "maxPerActor must not exceed maxActions"),)
 
-    max_actions: Annotated[int, integer(1, 1_000_000)] = 10_000  #: Most actions that wait; more are refused as busy.
+    #: Most actions that wait; more are refused as busy. The last 1/16 is reserved for senders with few waiting actions,
+    #: and governance keys have a little room beyond the limit.
+    max_actions: Annotated[int, integer(1, 1_000_000)] = 10_000
     max_per_actor: Annotated[int, integer(1, 4096)] = 256  #: Most waiting actions that a node takes from one actor.
-    #: Most actions of one client address or peer that wait; 0 for no limit, half of maxActions when absent.
+    #: Most actions of one client address or peer that wait; 0 for no limit, half of maxActions when absent. The
+    #: last 1/16 is reserved for senders with few waiting actions.
     max_per_source: Annotated[int | None, integer(0, 1_000_000)] = None
     #: How long an action waits at a node before the node forgets it; 0s for ever.
     expiry_ms: Annotated[int, duration("0s", "24h")] = 600_000

@@ -256,13 +256,21 @@ spec:
                     - rule: has(self.configMapKeyRef) != has(self.blob)
                       message: 'name exactly one source: configMapKeyRef or blob'
                   rules:
-                    description: Number of the rules that say what becomes of an action; the newest when absent. Nodes with
-                      an older image (image) may know only 1, or 2 for a world that begins with a state, and otherwise end
-                      with newer_format. Fixed by the genesis, 4 in a new world.
+                    description: 'Protocol version, which defines the result of every action. Default: the newest, but 3 on
+                      Kubernetes if image differs from the operator''s and maxStateBytes is absent. Nodes that do not support
+                      it exit with newer_format. Fixed by the genesis, 4 in a new world.'
                     type: integer
                     format: int32
                     minimum: 1
                     maximum: 4
+                  maxStateBytes:
+                    description: Initial maximum size of the world's state; 134217728 (128 MiB) when absent. Nodes need about
+                      four times as much memory. Change it in a running world with agentworld proposal state-limit. Needs
+                      rules 4. Fixed by the genesis, 0 in a new world.
+                    type: integer
+                    format: int64
+                    minimum: 65536
+                    maximum: 1099511627776
                   parameters:
                     description: Unused. Parameters of the kernel and the modules, by name; integers or text.
                     type: object
@@ -276,6 +284,8 @@ spec:
                 x-kubernetes-validations:
                 - rule: '!has(self.rules) || (has(self.state) ? self.rules >= 2 : self.rules != 2)'
                   message: rules 2 are for a world that begins with a state, which needs these or later ones
+                - rule: '!has(self.maxStateBytes) || !has(self.rules) || self.rules >= 4'
+                  message: maxStateBytes needs rules 4 or later
                 default: {}
               join:
                 description: Be one party of a world that several run together, and make no genesis. The name of this resource
@@ -1306,7 +1316,8 @@ spec:
                 type: object
                 properties:
                   maxActions:
-                    description: Most actions that wait; more are refused as busy.
+                    description: Most actions that wait; more are refused as busy. The last 1/16 is reserved for senders with
+                      few waiting actions, and governance keys have a little room beyond the limit.
                     type: integer
                     format: int32
                     minimum: 1
@@ -1321,7 +1332,7 @@ spec:
                     default: 256
                   maxPerSource:
                     description: Most actions of one client address or peer that wait; 0 for no limit, half of maxActions
-                      when absent.
+                      when absent. The last 1/16 is reserved for senders with few waiting actions.
                     type: integer
                     format: int32
                     minimum: 0
@@ -1479,6 +1490,17 @@ spec:
                             type: string
                             maxLength: 253
                             minLength: 1
+                  pruneToBucket:
+                    description: Let nodes with the role storage delete blocks older than their retained snapshots, after
+                      reading them back from objectStore. Volumes then stop growing, and old blocks are served from the bucket,
+                      which holds their only copy. Receipts of pruned actions can no longer be looked up by id. Switching
+                      it off downloads all blocks again.
+                    type: boolean
+                    default: false
+                x-kubernetes-validations:
+                - rule: '!has(self.pruneToBucket) || !self.pruneToBucket || (has(self.objectStore) && has(self.objectStore.secretRef))'
+                  message: pruneToBucket requires objectStore with a secretRef
+                  fieldPath: .pruneToBucket
                 default: {}
               backup:
                 description: For whom the keys of the world are kept in the bucket of spec.storage.objectStore.
@@ -3757,9 +3779,8 @@ spec:
                     maximum: 16
                     default: 1
                   rules:
-                    description: 'Number of the rules that a world of an earlier release goes on by from now on, as new worlds
-                      do; there is no way back. It waits until all validators know them. Absent: the world keeps those of
-                      its genesis.'
+                    description: 'Protocol version to upgrade a running world to; this cannot be undone. The upgrade waits
+                      until all validators support the version. Absent: the world keeps its version.'
                     type: integer
                     format: int32
                     minimum: 3
@@ -4458,7 +4479,8 @@ spec:
             World instead'
           fieldPath: .spec.join
         - rule: '!has(self.spec.join) || !has(self.spec.genesis) || ![has(self.spec.genesis.modules), has(self.spec.genesis.beat),
-            has(self.spec.genesis.state), has(self.spec.genesis.rules), has(self.spec.genesis.parameters)].exists(given, given)'
+            has(self.spec.genesis.state), has(self.spec.genesis.rules), has(self.spec.genesis.maxStateBytes), has(self.spec.genesis.parameters)].exists(given,
+            given)'
           message: 'a party makes no genesis: remove spec.genesis; agentworld found takes it for all'
           fieldPath: .spec.join
         - rule: '!has(self.spec.join) || !has(self.spec.restore) || !(has(self.spec.restore.height) || self.spec.restore.newKeys)'
