@@ -44,6 +44,9 @@ tests:
       - {series: 'agentworld_dead_letters{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 4x30 0x70}
       # The counter appears with the first action that expires.
       - {series: 'agentworld_actions_expired_total{namespace="a",agentworld_dev_world="w",pod="g"}', values: _x15 1x85}
+      - {series: 'agentworld_actions_set_aside_total{namespace="a",agentworld_dev_world="w",pod="w-0",module="m",cause="timeout"}', values: _x15 1x85}
+      - {series: 'agentworld_beat_postponed{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 1x30 0x70}
+      - {series: 'agentworld_beat_postponed{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 1x30 0x70}
       - {series: 'agentworld_operator_degraded{namespace="o",world="a/w",reason="QuorumLost"}', values: 1x30 _x70}
       - {series: 'agentworld_operator_deaf_watches{namespace="o",pod="op"}', values: 1x30 0x70}
     promql_expr_test:
@@ -57,6 +60,8 @@ tests:
           - {labels: '{alertname="WorldStateNearlyFull", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="RevocationUnconfirmed", agentworld_dev_world="w", pod="w-1"}', value: 1}
           - {labels: '{alertname="ActionsExpire", agentworld_dev_world="w", pod="g"}', value: 1}
+          - {labels: '{alertname="ActionsSetAside", agentworld_dev_world="w", pod="w-0"}', value: 1}
+          - {labels: '{alertname="BeatPostponed", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="AlertsUndelivered", agentworld_dev_world="w", pod="w-2"}', value: 1}
           - {labels: '{alertname="OperatorFailing", pod="op"}', value: 1}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 90m, exp_samples: []}

@@ -95,6 +95,30 @@ groups:
             Agents must send them again. If the world commits blocks, it gets more actions than it can take: send fewer,
             or raise the limits of its mempool and blocks.
 
+      - alert: ActionsSetAside
+        # A counter that has just appeared has no increase yet.
+        expr: >-
+          increase(agentworld_actions_set_aside_total[10m]) > 0
+          or (agentworld_actions_set_aside_total unless agentworld_actions_set_aside_total offset 10m) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.namespace }}/{{ $labels.pod }} could not execute actions and dropped them
+            (cause {{ $labels.cause }}, module {{ $labels.module }}).
+          description: >-
+            The log of this pod names the actions. After a timeout, make the module do less work in one action, or give
+            the validators more CPU.
+
+      - alert: BeatPostponed
+        expr: max by (namespace, agentworld_dev_world) (agentworld_beat_postponed) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Time stands still in World {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }}, because its beat fails.
+          description: >-
+            Run `kubectl describe aw {{ $labels.agentworld_dev_world }} -n {{ $labels.namespace }}`. The condition Degraded
+            names the module. Actions are still committed, so you can publish corrected rules.
+
       - alert: BackupOld
         # A node without a bucket says 0.
         expr: min by (namespace, agentworld_dev_world) (agentworld_bucket_age_seconds > 0) > 3 * 3600
