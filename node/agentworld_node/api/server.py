@@ -461,8 +461,13 @@ async def state_entries(request: web.Request) -> web.Response:
         moment = await _moment(request)
 
         def encode_page() -> tuple[bytes, bool]:
-            page = moment.entries(prefix, after=after, limit=limit, max_bytes=MAX_ENTRIES_BYTES, since=since)
-            return json.dumps(page).encode(), page["next"] is not None
+            # Decoded values can be sixty times as large as their JSON, so each entry is encoded right away.
+            page = moment.entries(
+                prefix, after=after, limit=limit, max_bytes=MAX_ENTRIES_BYTES, since=since, convert=json.dumps
+            )
+            entries, next_key = ", ".join(page.pop("entries")), page.pop("next")
+            text = f'{json.dumps(page).removesuffix("}")}, "entries": [{entries}], "next": {json.dumps(next_key)}}}'
+            return text.encode(), next_key is not None
 
         body, has_more = await in_decoder_thread(encode_page)
         if has_more:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from agentworld_client.documents import document
@@ -44,15 +44,24 @@ class Moment:
         return answer
 
     def entries(
-        self, prefix: str, *, after: str, limit: int, max_bytes: int, since: Moment | None = None
+        self,
+        prefix: str,
+        *,
+        after: str,
+        limit: int,
+        max_bytes: int,
+        since: Moment | None = None,
+        convert: Callable[[dict[str, Any]], Any] = lambda entry: entry,
     ) -> dict[str, Any]:
         """Returns the entries whose keys begin with a prefix: those behind ``after``.
 
         With an earlier moment in ``since`` they are those that differ from it, with what was there as ``before``.
 
         At most ``limit`` and about ``max_bytes``, but at least one; ``next`` is what to go on after, null at the end.
+        Each entry goes through ``convert`` before the next one is decoded.
         """
-        entries: list[dict[str, Any]] = []
+        entries: list[Any] = []
+        key = ""
         going_on: str | None = None
         size = 0
         start, last = prefix.encode(), after.encode()
@@ -64,13 +73,13 @@ class Moment:
         for name, before, data in found:
             size += len(before or b"") + len(data or b"")
             if len(entries) == limit or (entries and size > max_bytes):
-                going_on = entries[-1]["key"]
+                going_on = key
                 break
             key = name.decode()
             entry = {"key": key}
             if before is not None:
                 entry["before"] = document(decode_value(before))
-            entries.append(entry if data is None else entry | _shown(key, data))
+            entries.append(convert(entry if data is None else entry | _shown(key, data)))
         return {"prefix": prefix, **self.identity(), "entries": entries, "next": going_on}
 
 

@@ -309,3 +309,13 @@ async def test_guests_that_read_nothing_do_not_fill_the_share_proxy(
         assert b'"next": null' in await read_until(reader, b'"next": null')
     finally:
         await door.close()
+
+
+async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
+    ada = agent("ada")
+    actions = [ada.act("agent.register", {"position": [0, 0]})]
+    actions += [ada.act("object.create", {"object_id": f"o{n}", "data": [[]] * 4000}) for n in range(20)]
+    await http.post("/v1/actions?wait=committed", encode(Actions(tuple(actions))))
+    with memory_stays_below(4 * MIB):
+        body = await read_patiently(http, "/v1/state?prefix=object/", {})
+    assert [entry["value"]["data"] for entry in json.loads(body)["entries"]] == [[[]] * 4000] * 20
