@@ -14,7 +14,7 @@ from aiohttp import web
 
 from agentworld_client.events import EventFilter, EventKeys
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_node.api.connections import connection_of, pieces, write_piece
+from agentworld_node.api.connections import NoTurn, connection_of, pieces, write_piece
 from agentworld_node.api.followers import QUIET_SECONDS, BlockText, Follower, Followers
 from agentworld_node.api.limits import (
     MAX_BLOCKS,
@@ -196,11 +196,15 @@ class _Stream:
 
     async def read(self, node: Node, start: int, end: int, wanted: EventFilter) -> tuple[list[tuple[int, bytes]], int]:
         """Read and retain the next few wanted blocks before ``end``. Return them and the height to resume at."""
-        async with self.limits.large_response(self.request, is_slow=start < node.ledger.first_height):
-            blocks, next_height, _ = await _read(node, start, end, wanted)
-            for _, text in blocks:
-                self.account.retain(text)
-            return blocks, next_height
+        try:
+            async with self.limits.large_response(self.request, is_slow=start < node.ledger.first_height):
+                blocks, next_height, _ = await _read(node, start, end, wanted)
+                for _, text in blocks:
+                    self.account.retain(text)
+                return blocks, next_height
+        except NoTurn:
+            # The TypeScript client gives up on any error event, so the stream sends a keep-alive and queues again.
+            return [], start
 
     def is_closed(self) -> bool:
         """True once the client has left, which aiohttp does not report."""

@@ -319,3 +319,28 @@ async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
     with memory_stays_below(4 * MIB):
         body = await read_patiently(http, "/v1/state?prefix=object/", {})
     assert [entry["value"]["data"] for entry in json.loads(body)["entries"]] == [[[]] * 4000] * 20
+
+
+async def test_a_stream_that_gets_no_turn_stays_open(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    height = await commit_objects(http, 1)
+    monkeypatch.setattr(connections, "TURN_SECONDS", 0.01)
+    with monkeypatch.context() as patch:
+        patch.setattr(budget, "BUDGET_BYTES", 0)
+        response = await http.session.get(f"{http.url}/v1/events?from=1&to={height}")
+        assert await response.content.readline() == b": alive\n"
+    async with response:
+        assert (await response.text()).count("event: block") == height
+
+
+async def test_a_client_resumes_an_evicted_stream_without_loss_or_duplicates(http: Http, node: RunningNode) -> None:
+    ada = agent("ada")
+    await committed(http, ada.act("agent.register", {"position": [0, 0]}))
+    heights = []
+    async with node.client() as client, asyncio.timeout(PATIENCE):
+        async for block in client.events(1, to=3):
+            heights.append(block["height"])
+            for connection in node.server.connections.counted - node.server.connections.replaceable.keys():
+                connection.evict("memory")
+            await committed(http, ada.act("agent.move", {"to": [block["height"], 0]}))
+    assert heights == [1, 2, 3]
+    assert evictions(node) >= 2
