@@ -1,0 +1,150 @@
+"""Peak memory of a real gateway while its clients use all of its limits at once.
+
+``python -m tests.bench.client_memory`` starts a world on loopback, and adds one kind of client after the other. The
+clients read nothing, and come from many addresses. After each kind, a client that does read fetches a state page.
+The exit code is 1 if the gateway has exceeded the memory limit of the example in docs/kubernetes.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import gzip
+import json
+import re
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+
+from agentworld_client.submit import Agent
+from agentworld_client.system_errors import raise_open_files
+from agentworld_core.codec import encode
+from agentworld_core.messages import Actions
+from agentworld_node.api.connections import MAX_CONNECTIONS
+from agentworld_node.api.limits import AGENTS_AT_ONCE, BODIES_AT_ONCE, MAX_BODY_BYTES, STREAMS_AT_ONCE
+from tests.integration.worlds import LocalWorld, agents, registrations, world
+
+GATEWAY, VALIDATOR = "aurora-gateway-0", "aurora-0"
+LIMIT_MIB = 512
+ADDRESSES = 16
+SETTLE_SECONDS = 3
+OBJECT_DATA = {
+    "text": "\x01" * 16_000,  # six times as large in JSON
+    "lists": [[]] * 16_000,  # sixty times as large in memory
+}
+
+
+def get(path: str, headers: str = "") -> bytes:
+    return f"GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n".encode()
+
+
+def post(body: bytes, headers: str = "") -> bytes:
+    head = f"POST /v1/actions HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{headers}"
+    return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
+
+
+def list_clients(height: int) -> Iterator[tuple[str, list[bytes]]]:
+    """Yield each kind of client, with the request of each connection."""
+    past_streams = STREAMS_AT_ONCE // 2
+    yield "streams of agents", [get(f"/v1/events?agent=a{n}") for n in range(AGENTS_AT_ONCE - past_streams)]
+    yield "idle connections", [get("/livez")] * (MAX_CONNECTIONS - AGENTS_AT_ONCE)
+    yield "live streams with gzip", [get("/v1/events", "Accept-Encoding: gzip\r\n")] * (STREAMS_AT_ONCE - past_streams)
+    yield "streams of the past", [get("/v1/events?from=1"), get("/v1/events?from=1&agent=agent-0")] * past_streams
+    paths = ["/v1/blocks", f"/v1/blocks/{height}", "/v1/state?prefix=object/", f"/v1/state?height={height - 1}"]
+    yield "large responses", [get(path) for path in paths] * 64
+    large_headers = "".join(f"X-{n}: {'x' * 8000}\r\n" for n in range(120))
+    yield "unfinished headers", [get("/livez", large_headers)[:-2]] * 256
+    yield "unfinished bodies", [post(bytes(MAX_BODY_BYTES))[:-1]] * BODIES_AT_ONCE
+    numbers = json.dumps([1.5] * (MAX_BODY_BYTES // 5 - 1)).encode()
+    yield "compressed bodies", [post(gzip.compress(numbers), "Content-Encoding: gzip\r\n")] * BODIES_AT_ONCE
+
+
+async def send(client: socket.socket, port: int, request: bytes) -> None:
+    loop = asyncio.get_running_loop()
+    with suppress(ConnectionError, TimeoutError):  # the gateway may evict the client, or not read from it
+        async with asyncio.timeout(SETTLE_SECONDS):
+            await loop.sock_connect(client, ("127.0.0.1", port))
+            await loop.sock_sendall(client, request)
+
+
+async def connect_all(sockets: ExitStack, port: int, requests: list[bytes]) -> None:
+    for start in range(0, len(requests), 64):
+        async with asyncio.TaskGroup() as tasks:
+            for number, request in enumerate(requests[start : start + 64]):
+                client = sockets.enter_context(socket.socket())
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+                client.setblocking(False)
+                client.bind((f"127.0.0.{2 + number % ADDRESSES}", 0))
+                tasks.create_task(send(client, port, request))
+
+
+def http_port(running: LocalWorld, node_id: str) -> int:
+    return int(json.loads((running.data / "nodes" / node_id / "config.json").read_text())["http_port"])
+
+
+def memory_mib(pid: int, field: str) -> int:
+    return int(re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) // 1024
+
+
+async def report(name: str, pid: int, port: int) -> None:
+    await asyncio.sleep(SETTLE_SECONDS)
+    started = time.monotonic()
+    async with aiohttp.ClientSession() as session, session.get(f"http://127.0.0.1:{port}/v1/state") as response:
+        await response.read()
+    memory = f"{memory_mib(pid, 'VmRSS')} MiB, peak {memory_mib(pid, 'VmHWM')} MiB"
+    print(f"{name}: {memory}; a reader got {response.status} after {time.monotonic() - started:.1f} s", flush=True)
+
+
+async def commit_large_block(running: LocalWorld, actor: Agent, numbers: Iterator[int], data: Any) -> int:
+    actions = [actor.act("object.create", {"object_id": f"o{next(numbers)}", "data": data}) for _ in range(58)]
+    # In one request to the validator, because the client and gossip would both split it into several blocks.
+    url = f"http://127.0.0.1:{http_port(running, VALIDATOR)}/v1/actions?wait=committed&timeout_s=120"
+    body, headers = encode(Actions(tuple(actions))), {"Content-Type": "application/cbor"}
+    async with aiohttp.ClientSession() as session, session.post(url, data=body, headers=headers) as response:
+        receipts = (await response.json())["results"]
+    assert all(receipt["ok"] for receipt in receipts), receipts[0]
+    return int(receipts[-1]["height"])
+
+
+async def measure(folder: Path, data: Any) -> int:
+    """Return the peak resident memory of the gateway in MiB."""
+    async with LocalWorld(folder, world(1)) as running:
+        await running.up()
+        pid = running.note_processes()[GATEWAY]
+        port = http_port(running, GATEWAY)
+        (actor,), numbers = agents(1), count()
+        async with running.client(GATEWAY) as client:
+            await client.submit(registrations([actor]), wait=True)
+        for _ in range(2):
+            height = await commit_large_block(running, actor, numbers, data)
+        await report(f"full blocks up to height {height}", pid, port)
+        with ExitStack() as sockets:
+            for name, requests in list_clients(height):
+                await connect_all(sockets, port, requests)
+                await report(f"{len(requests)} {name}", pid, port)
+            await commit_large_block(running, actor, numbers, data)
+            await report("another full block", pid, port)
+        return memory_mib(pid, "VmHWM")
+
+
+def main() -> None:
+    """Measure once."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--data", choices=OBJECT_DATA, default="text", help="the content of the objects in the blocks")
+    arguments = parser.parse_args()
+    raise_open_files()
+    with tempfile.TemporaryDirectory() as folder:
+        peak_mib = asyncio.run(measure(Path(folder), OBJECT_DATA[arguments.data]))
+    sys.exit(0 if peak_mib < LIMIT_MIB else 1)
+
+
+if __name__ == "__main__":
+    main()
