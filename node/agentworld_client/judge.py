@@ -34,7 +34,7 @@ from agentworld_core.messages import Directory, Genesis, Revocation, split_modul
 from agentworld_core.planning.changes import fixed_modules, not_effective, without_effect
 from agentworld_core.planning.cluster import NodePlan, Topology, tolerated_faults
 from agentworld_core.planning.membership import FORCE_REMOVE, TOO_MANY_LEAVING
-from agentworld_core.world.capacity import size_warning
+from agentworld_core.world.modules.capacity import size_warning
 
 STALLED_MS = 300_000
 """A revocation that some node has not confirmed for this long deserves attention."""
@@ -302,6 +302,9 @@ def one_of_each(found: Sequence[Condition]) -> list[Condition]:
     return sorted(result, key=lambda item: (item.status == _EXPECTED[item.type], item.type != reasons.DEGRADED))
 
 
+_STATE_LIMIT_FIELD = "spec.genesis.maxStateBytes"
+
+
 def about_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Condition]:
     """Yields what follows from manifests alone, and people may not have expected."""
     world = topology.world
@@ -319,7 +322,11 @@ def about_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
     paths = not_effective(world)
     paths += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
     overruled = listing(topology.overruled, limit=20)
-    says = [f"fixed by the genesis, make another World to change them: {listing(fixed, limit=20)}"] if fixed else []
+    says = []
+    if _STATE_LIMIT_FIELD in fixed:
+        fixed.remove(_STATE_LIMIT_FIELD)
+        says.append(f"{_STATE_LIMIT_FIELD} applies only to a new world, use `agentworld proposal state-limit`")
+    says += [f"fixed by the genesis, make another World to change them: {listing(fixed, limit=20)}"] if fixed else []
     says += [f"accepted, but without effect yet: {listing(paths, limit=20)}"] if paths else []
     says += [f"spec.validators.template of the World says otherwise: {overruled}"] if topology.overruled else []
     if says:

@@ -15,7 +15,7 @@ from agentworld_core.consensus.status import HeightView, verdict
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
-from agentworld_core.world.capacity import state_limit, state_size
+from agentworld_core.world.modules.capacity import state_limit, state_size
 from agentworld_core.world.state import RULES
 from agentworld_node.node import Node
 

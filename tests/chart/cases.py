@@ -128,6 +128,7 @@ WORLDS_REFUSED = [
     Case("a party forgets its world", begun({"join": {}}), "join cannot be", before=PARTY),
     Case("a party changes worlds", begun({"join": {"genesisHash": "cd" * 32}}), "join cannot be", before=PARTY),
     Case("a party with a genesis", world("join", {}, genesis={"beat": "1s"}), "a party makes no genesis"),
+    Case("a state limit in version 3", world("genesis", {"rules": 3, "maxStateBytes": 2**30}), "maxStateBytes needs"),
     Case("a party goes back", world("join", PINNED, restore={"height": 5}), "one party cannot take"),
     Case("a party with new keys", world("join", PINNED, restore={"newKeys": True}), "one party cannot take"),
     Case("an address without a port", world("join.addresses", ["a.example"]), "spec.join.addresses"),

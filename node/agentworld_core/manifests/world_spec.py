@@ -43,7 +43,7 @@ from agentworld_core.manifests.window_spec import WindowSpec
 from agentworld_core.membership.parties import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
-from agentworld_core.world.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
+from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
 from agentworld_core.world.state import BOUNDED_STATE, NONCES_GROW, RULES, STATE_RULES
 
 LAST_RULES_OF_LIBP2P = 2

@@ -14,7 +14,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
-from agentworld_core.world.capacity import size_warning, state_limit, state_size
+from agentworld_core.world.modules.capacity import size_warning, state_limit, state_size
 from agentworld_node.consensus.omissions import OmissionExchange
 from agentworld_node.consensus.progress import Progress
 from agentworld_node.consensus.reconciliation import RevocationComparer

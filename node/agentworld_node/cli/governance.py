@@ -27,8 +27,8 @@ from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory
-from agentworld_core.world.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
+from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
 from agentworld_core.world.modules.records import APPROVED, SHADOWED, ProposalRecord
 from agentworld_core.world.state import BOUNDED_STATE, RulesRecord

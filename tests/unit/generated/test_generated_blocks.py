@@ -25,8 +25,8 @@ from agentworld_core.ledger.chain import governance_of, read_events
 from agentworld_core.ledger.validate import replay_bundle
 from agentworld_core.messages import BlockBundle, Receipt
 from agentworld_core.signing import key_id_of
-from agentworld_core.world.capacity import RECORD_OVERHEAD, state_limit, state_size
 from agentworld_core.world.kernel import StepInput, replay_events, step
+from agentworld_core.world.modules.capacity import RECORD_OVERHEAD, state_limit, state_size
 from agentworld_core.world.modules.records import ArtifactTotal
 from agentworld_core.world.modules.sandbox import CallResult, ModuleCall
 from agentworld_core.world.state import BOUNDED_STATE, AgentRecord, LeftRecord, NonceWindow, read_meta, read_rules

@@ -183,3 +183,13 @@ async def test_a_pinned_image_gets_the_protocol_version_of_the_previous_release(
     assert harness.nodes.document is not None
     parameters = harness.nodes.document.parameters
     assert (parameters.rules, parameters.max_state_bytes) == (version, limit)
+
+
+async def test_an_edited_state_limit_points_to_the_proposal_command() -> None:
+    harness = Harness()
+    for limit in (2**30, 2**31):
+        harness.apply("World", "aurora", validators={"replicas": 1}, genesis={"maxStateBytes": limit})
+        await harness.settle()
+    message = harness.message("World", "aurora", "FieldsEffective")
+    assert "agentworld proposal state-limit" in message
+    assert "another World" not in message

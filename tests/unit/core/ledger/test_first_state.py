@@ -18,8 +18,8 @@ from agentworld_core.ledger.genesis import chain_from_genesis, check_genesis, ge
 from agentworld_core.ledger.solo import solo_block, solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
 from agentworld_core.signing import add_signature
-from agentworld_core.world import capacity
-from agentworld_core.world.capacity import MIN_STATE_LIMIT, state_limit
+from agentworld_core.world.modules import capacity
+from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT, state_limit
 from agentworld_core.world.modules.records import (
     ActiveRecord,
     ArtifactRecord,

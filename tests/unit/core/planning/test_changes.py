@@ -95,7 +95,7 @@ def test_every_parameter_of_the_genesis_is_compared_when_it_is_given() -> None:
         world(
             consensus={"blockInterval": "1s", "maxActions": 512, "maxPayloadBytes": 524288},
             storage={"journalEventsPerSegment": 256, "snapshotInterval": 64},
-            genesis={"beat": "10s"},
+            genesis={"beat": "10s", "maxStateBytes": 2**30},
         )
     )
     assert isinstance(given, World)

@@ -12,7 +12,7 @@ from agentworld_client.status import MemberRevocations, Reconciliation
 from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_alerts
 from agentworld_core.consensus.status import COMPARING, IDLE
 from agentworld_core.manifests.delivery_spec import RevocationSpec
-from agentworld_core.world import capacity
+from agentworld_core.world.modules import capacity
 from agentworld_node.alerts.findings import FaultFinder
 from agentworld_node.alerts.queue import Counters
 from tests.unit.core.consensus.test_evidence import proof

@@ -13,7 +13,7 @@ import pytest
 from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
-from agentworld_core.world.capacity import state_limit
+from agentworld_core.world.modules.capacity import state_limit
 from agentworld_node.cli import governance, local
 from agentworld_node.cli.app import FAILED
 from agentworld_node.ledger.state_view import Moment

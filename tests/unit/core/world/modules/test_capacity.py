@@ -11,9 +11,10 @@ import pytest
 from agentworld_client.description import description_of
 from agentworld_core.errors import InvalidField, Unsupported
 from agentworld_core.ledger.block import build_snapshot, restore
-from agentworld_core.world import capacity
 from agentworld_core.world.actions import Actors, check_prospects
-from agentworld_core.world.capacity import (
+from agentworld_core.world.kernel import replay_events, step
+from agentworld_core.world.modules import capacity
+from agentworld_core.world.modules.capacity import (
     DEFAULT_STATE_LIMIT,
     MIN_STATE_LIMIT,
     RECORD_OVERHEAD,
@@ -21,7 +22,6 @@ from agentworld_core.world.capacity import (
     state_limit,
     state_size,
 )
-from agentworld_core.world.kernel import replay_events, step
 from agentworld_core.world.state import BOUNDED_STATE, ObjectRecord, StateDraft
 from agentworld_core.world.tree import Tree
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld
