@@ -40,6 +40,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.validate import check_committed
 from agentworld_core.messages import CommitCertificate, WorldBlock
+from agentworld_node.async_tools import rest
 from agentworld_node.ledger.blocks import results_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BucketUnavailable
@@ -96,7 +97,7 @@ class Pruner:
             elif time.monotonic() >= checked_at + self._check_interval():
                 await self._run_once()
                 checked_at = time.monotonic()
-            await asyncio.sleep(POLL_SECONDS)
+            await rest(POLL_SECONDS)
 
     def _check_interval(self) -> float:
         if self.bucket.pruning_problem:

@@ -19,6 +19,8 @@ from tests.unit.core.manifests.samples import world
 
 SECTIONS = [name for name in fields_of(NodeSettings) if name in fields_of(WorldSpec)]
 TEXTS = ("abc", "https://a.example", "24h", "2m", "9s", "1s", "9Gi", "90Gi")
+# Fields that are valid only together with others in their section.
+REQUIRED_WITH = {"storage.pruneToBucket": {"objectStore": {"bucket": "worlds", "secretRef": {"name": "s3"}}}}
 
 
 def values(check: Check, path: str) -> Iterator[tuple[str, Any]]:
@@ -57,12 +59,12 @@ def followed(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
 
 @pytest.mark.parametrize("section", SECTIONS)
 def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
-    unset = getattr(world().spec, section)
     for path, choices in itertools.groupby(values(fields_of(WorldSpec)[section].check, section), lambda item: item[0]):
-        reached = 0
+        required, reached = REQUIRED_WITH.get(path, {}), 0
+        unset = getattr(world(**{section: required}).spec, section)
         for _, value in choices:
             try:
-                spec, settings = followed(**{section: value})
+                spec, settings = followed(**{section: required | value})
             except InvalidManifest:
                 continue
             assert getattr(settings, section) == getattr(spec, section), path
