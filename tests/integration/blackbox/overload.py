@@ -87,8 +87,9 @@ class Overload:
         if self._failing_beat is not None:
             await self._correct_beat(self._failing_beat)
             self._failing_beat = None
+        began = time.monotonic()
         try:
-            await until(self._is_drained, "the flood is executed", seconds=DRAIN_SECONDS)
+            await until(lambda: self._is_drained(since=began), "the flood is executed", seconds=DRAIN_SECONDS)
         except AssertionError as error:
             self._history.noted.append(("STUCK", str(error)))
         self._last_actions.clear()
@@ -104,7 +105,7 @@ class Overload:
         for kind, rate in EXPENSIVE_PER_SECOND.items():
             actions += await self._sign(kind, {}, math.ceil(rate * seconds))
         self._history.expensive += [action.action_id for action in actions]
-        await self._flood([*actions, stalling])
+        await self._flood([stalling, *actions])
 
     async def _sign(self, kind: str, payload: Mapping[str, Value], count: int) -> list[ActionEnvelope]:
         """Sign `count` actions with as few agents as the mempool allows, and remember each agent's last action."""
@@ -122,9 +123,13 @@ class Overload:
             errors = [answer["error"] for answer in await submit_all(client, actions) if "error" in answer]
         assert not errors, f"{len(errors)} of {len(actions)} actions were not accepted: {errors[0]}"
 
-    async def _is_drained(self) -> bool:
-        # A flood is not acknowledged, so a crash may lose it: "not_found" also ends the wait.
-        return all([await self._status(action) in ("committed", "not_found") for action in self._last_actions])
+    async def _is_drained(self, *, since: float) -> bool:
+        """Return whether the floods are executed. Fail if no block has come for the timeout."""
+        last_blocks = [blocks[-1].ended for blocks in self._history.follows.values() if blocks]
+        assert time.monotonic() < max([since, *last_blocks]) + self._timeout, "no block comes during a flood"
+        # A flood is not acknowledged, so a crash may lose it, and a slow leader may set an action aside.
+        final = ("committed", "not_found", "set_aside")
+        return all([await self._status(action) in final for action in self._last_actions])
 
     async def _status(self, action: ActionEnvelope) -> str:
         """Return the status of an action, or the error code with which the node answers."""
