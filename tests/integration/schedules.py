@@ -40,6 +40,7 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.mempool import GAP_MS, BatchLimits, Mempool, MempoolLimits
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
+from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT
 from agentworld_core.world.state import MAILBOX_LIMIT, RULES
 from tests.unit.core.ledger.chains import check_bundle
 from tests.unit.core.world.agents import check_admission
@@ -49,6 +50,7 @@ AGENTS = ("ada", "bob", "eve", "joe")
 FIRST_MEMBERS = ("a", "b", "c", "d")
 BLOCKS = 7
 FLOOD_EVERY = 25
+FULL_STATE_EVERY = 10
 LIMITS = BatchLimits(max_actions=64, max_bytes=64 * 1024)
 _T = TypeVar("_T")
 
@@ -102,6 +104,8 @@ class History:
     def _block(self) -> None:
         if self.seed % FLOOD_EVERY == 0:
             self._flood()
+        if self._has_small_state_limit:
+            self._fill_state()
         for _ in range(self.rng.randrange(8)):
             self._submit(self._action())
         directory = self._directory() if self.rng.random() < 0.5 else None
@@ -227,6 +231,21 @@ class History:
         for number in range(1 + MAILBOX_LIMIT // (BLOCKS - 2)):
             self._submit(self._act("ada", "message.send", {"to": "joe", "body": number}))
 
+    @property
+    def _has_small_state_limit(self) -> bool:
+        return self.seed % FULL_STATE_EVERY == 1
+
+    def _fill_state(self) -> None:
+        """Create large objects until the state is full, and delete one of them later."""
+        height = self.chain.height
+        if height == 0:
+            self._submit(self._act("ada", "agent.register", {"position": [0, 0]}))
+        if height == BLOCKS - 2:
+            self._submit(self._act("ada", "object.delete", {"object_id": "large-0-0"}))
+        for number in range(2):
+            payload = {"object_id": f"large-{height}-{number}", "data": "x" * 15_000}
+            self._submit(self._act("ada", "object.create", payload))
+
     # Membership
 
     def _governing(self) -> Directory:
@@ -259,7 +278,10 @@ class History:
         )
         segment, snapshots = self.rng.choice((1, 3, 50)), self.rng.choice((1, 2))
         rules = 1 if self.seed % (2 * FLOOD_EVERY) == FLOOD_EVERY else RULES  # by which a full mailbox refuses
-        parameters = Parameters(0, 64, 64 * 1024, segment, snapshots, leaseless=False, rules=rules)
+        limit = MIN_STATE_LIMIT if self._has_small_state_limit else 0
+        parameters = Parameters(
+            0, 64, 64 * 1024, segment, snapshots, leaseless=False, rules=rules, max_state_bytes=limit
+        )
         directory = add_signature(directory, signer("gov"))
         return add_signature(Genesis(WORLD, 1000, parameters, directory, ()), signer("gov"))
 

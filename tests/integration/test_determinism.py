@@ -18,7 +18,7 @@ from agentworld_core.world.errors import REFUSALS as REFUSAL_CODES
 ROOT = Path(__file__).parents[2]
 EVENTS = (
     "action.rejected", "agent.moved", "agent.registered", "directory.scheduled", "mailbox.cleared", "message.sent",
-    "nonces.used", "object.created", "object.updated", "step.started",
+    "nonces.used", "object.created", "object.deleted", "object.updated", "step.started",
 )  # fmt: skip
 # What only modules and their governance refuse; the schedules of tests/unit/core/world/modules have these.
 OF_MODULES = (
