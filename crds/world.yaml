@@ -259,7 +259,7 @@ spec:
                   maxStateBytes:
                     description: Initial maximum size of the world's state; 134217728 (128 MiB) when absent. Nodes need about
                       four times as much memory. Change it in a running world with agentworld proposal state-limit. Needs
-                      rules 4. Fixed by the genesis, 0 in a new world.
+                      rules 4. Fixed by the genesis.
                     type: integer
                     format: int64
                     minimum: 65536
@@ -1489,7 +1489,6 @@ spec:
                       which holds their only copy. Receipts of pruned actions can no longer be looked up by id. Switching
                       it off downloads all blocks again.
                     type: boolean
-                    default: false
                 x-kubernetes-validations:
                 - rule: '!has(self.pruneToBucket) || !self.pruneToBucket || (has(self.objectStore) && has(self.objectStore.secretRef))'
                   message: pruneToBucket requires objectStore with a secretRef

@@ -364,7 +364,7 @@ class StorageSpec:
     #: Let nodes with the role storage delete blocks older than their retained snapshots, after reading them back from
     #: objectStore. Volumes then stop growing, and old blocks are served from the bucket, which holds their only copy.
     #: Receipts of pruned actions can no longer be looked up by id. Switching it off downloads all blocks again.
-    prune_to_bucket: bool = False
+    prune_to_bucket: Annotated[bool, Unfilled()] = False
 
     def __post_init__(self) -> None:
         if self.prune_to_bucket and not (self.object_store and self.object_store.secret_ref):
