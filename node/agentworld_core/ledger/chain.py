@@ -27,7 +27,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.world.modules.governance import Governance
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_core.world.state import RULES, DirectoryRecord
+from agentworld_core.world.state import RULES, DirectoryRecord, read_rules
 from agentworld_core.world.tree import Tree
 
 
@@ -120,6 +120,12 @@ class ChainState(ChainLinks):
     tree: Tree
     snapshot_tree: Tree
     sandbox: Sandbox | None = field(default=None, compare=False, repr=False)
+
+    @cached_property
+    def is_upgrade_due(self) -> bool:
+        """True if the next block raises the protocol version to that of its directory."""
+        version = self.directory_at(self.next_height).rules
+        return version > 0 and version > read_rules(self.tree)
 
 
 def with_state(links: ChainLinks, tree: Tree, *, since: Tree, sandbox: Sandbox | None = None) -> ChainState:

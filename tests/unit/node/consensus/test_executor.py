@@ -22,6 +22,7 @@ from agentworld_core.membership.directory import DirectoryChanges, next_director
 from agentworld_core.messages import BlockBundle, ProposalBody, Round
 from agentworld_core.signing import sign
 from agentworld_core.world.actions import envelope_id
+from agentworld_core.world.state import RULES, read_rules
 from agentworld_node import async_tools
 from agentworld_node.consensus import builder as builder_module
 from agentworld_node.consensus import executor as executor_module
@@ -156,6 +157,19 @@ class TestBuilding:
             made = await maker.build(1, Round(0, 0))
             assert made is not None
             assert made[0].directory_change is not None
+
+    async def test_an_idle_world_completes_an_upgrade_of_its_protocol_version(self, tmp_path: Path) -> None:
+        chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=3)))
+        async with rig(tmp_path, chain) as it:
+            maker = executor(it, tmp_path)
+            following = next_directory(chain.genesis.directory, DirectoryChanges(), now_ms=1000)
+            upgrade = signed(dataclasses.replace(following, rules=RULES), "gov")
+            it.waiting_directory.get = lambda: None if it.ledger.height else upgrade
+            for height in range(1, 10):
+                if (made := await maker.build(height, Round(0, 0))) is not None:
+                    assert await it.ledger.apply(BlockBundle(*made, make_certificate(made[0])))
+            assert read_rules(it.ledger.chain.tree) == RULES
+            assert not maker.has_work()
 
     @pytest.mark.slow
     async def test_a_block_fits_into_one_message_whatever_the_world_allows(self, tmp_path: Path) -> None:
