@@ -19,7 +19,7 @@ from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
 from agentworld_core.world.payloads import meaning, refusal
-from agentworld_core.world.state import RULES, StateDraft
+from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 
 
@@ -30,8 +30,11 @@ def description_of(tree: Tree) -> dict[str, Any]:
     return described_by([(one, read_artifact(draft, one.wasm_hash) or b"") for one in modules], draft.rules)
 
 
-def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = RULES) -> dict[str, Any]:
-    """Returns the same for a world that has these modules, each with its code."""
+def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3) -> dict[str, Any]:
+    """Return the description of a world that has these modules, each with its code.
+
+    ``rules`` is its protocol version. The default stays as released, so pass ``RULES`` for the newest.
+    """
     return {"actions": payloads_by(rules), "modules": {one.module_id: _of_module(one, code) for one, code in modules}}
 
 

@@ -15,6 +15,7 @@ import typer
 from agentworld_client.description import actions_of, described_by, field_text
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.state import RULES
 from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
 from agentworld_node.cli.commands import print_line
 from agentworld_node.cli.module_files import read_module
@@ -43,7 +44,8 @@ async def types(
 ) -> Answer:
     """Print the actions and events of a world as types, for instance ``types python > town_types.py``."""
     if files:
-        description = described_by((parse_manifest(one.manifest), one.code) for one in map(read_module, files))
+        modules = [(parse_manifest(one.manifest), one.code) for one in map(read_module, files)]
+        description = described_by(modules, RULES)
     else:
         async with GatewayClient(gateway) as client:
             description = await client.description()

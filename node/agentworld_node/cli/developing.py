@@ -42,6 +42,7 @@ from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.records import ActiveRecord, ModuleStateRecord, RegistryRecord
 from agentworld_core.world.modules.sandbox import initial_state
+from agentworld_core.world.state import RULES
 from agentworld_node.cli.app import DEFAULT_GATEWAY, OutputOption, app, command, typed
 from agentworld_node.cli.following import is_failure, told, trouble_of
 from agentworld_node.cli.governance_keys import governance_signers
@@ -387,7 +388,7 @@ def _example(module: ModuleFile) -> tuple[str, str] | None:
     found = example_of(module.script)
     if found is None:
         manifest = parse_manifest(module.manifest)
-        subscriptions, schemas = manifest.subscriptions, actions_of(described_by([(manifest, module.code)]))
+        subscriptions, schemas = manifest.subscriptions, actions_of(described_by([(manifest, module.code)], RULES))
         kinds = [kind for item in subscriptions if item.stage != POST_EVENT for kind in item.kinds if "*" not in kind]
         found = (kinds[0], example(schemas.get(kinds[0], {}))) if kinds else None
     return None if found is None else (found[0], EXAMPLES.get(found[0]) or json.dumps(found[1]))
