@@ -16,6 +16,7 @@ from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES, AgentWorldE
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger import errors as ledger_errors
 from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
+from agentworld_core.ordering import omissions
 from agentworld_core.signing import signed_bytes
 from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
@@ -25,7 +26,7 @@ from wirespec.journeys import GOSSIP, HTTP, JOURNEYS, NETWORK, REQUESTS, SIGNERS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
-_REACH_PEERS: tuple[ModuleType, ...] = (core_errors, ledger_errors, world_errors, port, storage_errors)
+_REACH_PEERS: tuple[ModuleType, ...] = (core_errors, ledger_errors, world_errors, omissions, port, storage_errors)
 _COMMON = {
     "world_id": "world that it belongs to",
     "height": "height of the block",
