@@ -340,6 +340,12 @@ async def status_of(url: str, world: WorldState) -> Answer:
         return _about(await client.status(), world)
 
 
+def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
+    """Return rows for a postponed beat and a set-aside action. A local world already lists the beat as its problem."""
+    rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
+    return [(label, problem) for label, problem in rows if problem]
+
+
 def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
     def for_people() -> None:
         if world is not None:
@@ -358,6 +364,7 @@ def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
                 ("sync", f"{found['sync']['state']} (lag {found['sync']['lag']})"),
                 ("mempool", found["mempool"]["actions"]),
                 ("progress", found["consensus"]["message"]),
+                *_proposer_problems(NodeStatus.from_json(found), world),
                 # Gateways are not listed: nobody needs them.
                 ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
             ],

@@ -250,6 +250,14 @@ main()
         assert node.ledger.chain.state_root in result.stdout
         assert not {"aiohttp", "asyncio", "cryptography", "yaml"} & set(result.stderr.split())
 
+    @pytest.mark.parametrize("problem", ["beat_problem", "action_problem"])
+    def test_status_reports_what_the_leader_cannot_execute(
+        self, node: Node, problem: str, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(type(node.omissions), problem, "too slow in module terrain")
+        shown = invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}").stdout
+        assert "too slow in module terrain" in shown
+
     def test_head_status_and_keys(self, node: Node, ada: tuple[str, ...]) -> None:
         assert "no block has been committed yet" in invoke("head").stdout
         assert lines(invoke("head", "-o", "json")) == [None]
