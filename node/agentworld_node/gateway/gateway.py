@@ -66,6 +66,9 @@ REPEAT_SECONDS = 3.0
 REPEAT_ACTIONS = 1024
 REPEAT_BYTES = 1024 * 1024
 DROPPED_KEPT = 4096
+LATE_COPY_MS = 2000
+"""For this long, gossip cannot bring back an action that was set aside. It is less than ``REPEAT_SECONDS``, so an
+action that its sender has submitted again gets through when it is repeated."""
 WAITING_ACTIONS = 50_000
 MESSAGE_LIMIT = 1024 * 1024
 ACTORS_KEPT = 20_000
@@ -118,6 +121,7 @@ class GatewayRole:
         self._seen = Deduplicator(ledger=self.ledger, mempool=self.mempool)
         self._own: OrderedDict[str, float] = OrderedDict()
         self._dropped: OrderedDict[str, AgentWorldError] = OrderedDict()
+        self._set_aside_until_ms: dict[str, int] = {}
         self._waiters = Waiters(WAITING_ACTIONS)
         self._gossip = GossipQueue()
         self._rates: RateLimiter | None = None
@@ -407,6 +411,10 @@ class GatewayRole:
                 continue
             readable += [(number, peer_id, action) for action in actions]
         verdicts, still = await self._check_unseen([action for _, _, action in readable])
+        if set_aside := self._recently_set_aside():
+            # A copy may have been under way when the notice came. If it reached this node alone, the node would wait
+            # for a block that never comes, and as the next leader it could commit what the sender has given up.
+            readable = [item for item in readable if item[2].action_id not in set_aside]
         lies: set[int] = set()  # the messages of which nothing more is taken
         no_room: NoRoom = {}
         for number, peer_id, action in readable:
@@ -534,9 +542,17 @@ class GatewayRole:
 
     def set_aside(self, action_id: str, error: AgentWorldError) -> None:
         """Drop an action that the leader could not execute, and give its sender the reason."""
+        self._recently_set_aside()[action_id] = monotonic_ms() + LATE_COPY_MS
         if action_id in self.mempool:
             self._drop(action_id, error)
             self.validator.work_changed()
+
+    def _recently_set_aside(self) -> dict[str, int]:
+        """Return the actions that were set aside within ``LATE_COPY_MS``, and forget the older ones."""
+        if self._set_aside_until_ms:
+            now_ms = monotonic_ms()
+            self._set_aside_until_ms = {key: until for key, until in self._set_aside_until_ms.items() if until > now_ms}
+        return self._set_aside_until_ms
 
     def _drop(self, action_id: str, error: AgentWorldError) -> None:
         self.mempool.remove([action_id])

@@ -15,10 +15,12 @@ from agentworld_client.errors import GatewayError
 from agentworld_core.codec import encode
 from agentworld_core.ids import topic
 from agentworld_core.manifests.delivery_spec import RevocationSpec
+from agentworld_core.messages import Actions
 from agentworld_core.ordering import pacing
 from agentworld_core.ordering.omissions import Omission, Omissions
 from agentworld_core.world.state import RULES, BeatRecord
 from agentworld_node.consensus import beat_timer
+from agentworld_node.gateway import gateway as gateway_module
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
 from tests.unit.node.consensus.test_validator import hurry
 from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
@@ -81,13 +83,29 @@ async def test_an_action_that_raises_is_set_aside_and_the_others_are_committed(t
         assert 'agentworld_actions_set_aside_total{cause="error",module="jobs"}' in pages
 
 
-async def test_an_action_that_comes_back_is_reported_again(tmp_path: Path) -> None:
+async def test_an_action_that_comes_back_is_reported_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 100)
+    monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.2)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         action = ada.act("job.run", {"fail": True})
         for _ in range(2):
             (result,) = await client.submit([action], wait=True)
             assert result["error"]["code"] == "set_aside"
             await eventually(lambda: not any(len(running.node.mempool) for running in world.nodes.values()))
+
+
+async def test_a_copy_that_was_still_under_way_does_not_bring_the_action_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The follower would wait for a block that never comes, and as a leader commit what the sender has given up."""
+    monkeypatch.setattr(gateway_module, "LATE_COPY_MS", 600_000)
+    async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
+        failing, other = ada.act("job.run", {"fail": True}), agent("bob").act("agent.register", {"position": [0, 0]})
+        await client.submit([failing], wait=True)
+        follower = next(world.nodes[name].node for name in world.material.validators if name != world.writer())
+        await eventually(lambda: follower.omissions.action_problem)
+        await follower.gateway._take_gossip([("a-gateway", encode(Actions((failing, other))))])
+        assert [entry.action for entry in follower.mempool] == [other]
 
 
 async def test_a_notice_from_a_validator_that_did_not_propose_the_block_is_ignored(tmp_path: Path) -> None:
