@@ -364,7 +364,7 @@ class TestSubmission:
             assert isinstance(known, Accepted)
             assert isinstance(strange, InvalidSignature)
 
-    async def test_the_index_is_asked_once_about_those_whose_nonces_are_spent_and_about_nobody_else(
+    async def test_the_index_is_asked_once_and_only_about_spent_nonces_and_keys_without_a_record(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         chain = Chain()
@@ -381,13 +381,13 @@ class TestSubmission:
                 return committed(action_ids)
 
             monkeypatch.setattr(it.ledger, "committed", counted)
-            results = await role.submit([register(f"a{number}") for number in range(100)])
+            results = await role.submit([action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in range(1, 101)])
             assert all(isinstance(result, Accepted) and isinstance(result.receipt, Waiting) for result in results)
             assert asked == []
             results = await role.submit([*done, register("eve")])
             kinds = [isinstance(result, Accepted) and type(result.receipt) for result in results]
             assert kinds == [Receipt, Receipt, Waiting]
-            assert asked == [[one.action_id for one in done]]
+            assert asked == [[one.action_id for one in (*done, register("eve"))]]
             assert committed([register("ada").action_id, "a" * 64]) == {register("ada").action_id}
 
     async def test_the_id_of_a_committed_action_opens_no_door_to_another(self, tmp_path: Path) -> None:
