@@ -51,7 +51,7 @@ def cause_of(omission: Omission) -> str:
 def describe_omission(omission: Omission, proposer_id: str) -> str:
     """Return a sentence that names the action or beat, the cause, the module and the validator."""
     subject = "the beat is postponed" if omission.action_id is None else "the action was set aside"
-    cause = f"took longer than {TIMEOUT_MS / 1000:g} s" if omission.timed_out else "raised an internal error"
+    cause = f"took longer than {TIMEOUT_MS // 1000} s" if omission.timed_out else "raised an internal error"
     place = "" if omission.module_id is None else f" in module {omission.module_id}"
     return f"{subject}: it {cause}{place} on validator {proposer_id}"
 
