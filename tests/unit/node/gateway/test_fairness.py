@@ -101,7 +101,7 @@ async def test_a_flood_does_not_delay_the_repetition_of_a_lost_action(
         role = it.gateway()
         await role.submit(FLOOD, source=FLOODER)
         await role.submit([LIGHT], source=source)
-        groups = role._split_by_client(role._to_repeat(time.monotonic() + 3600))
+        groups = role._split_by_client(role._to_repeat(time.monotonic() + 2 * 3600))
         expected = [[LIGHT], FLOOD[:11]] if source == OTHER else [[*FLOOD[:11], LIGHT]]
         assert [[entry.action for entry in group] for group in groups] == expected
 
