@@ -20,7 +20,7 @@ from agentworld_operator.reconcile.apply import covers
 from agentworld_operator.resources.objects import REACHED, Object, annotation
 from tests.effort import few_of
 from tests.unit.core.manifests.samples import world
-from tests.unit.core.planning.test_node_settings import values
+from tests.unit.core.planning.test_node_settings import REQUIRED_WITH, values
 from tests.unit.operator.harness import Harness, running
 
 DECIDED_ELSEWHERE = (
@@ -67,12 +67,13 @@ def test_an_edit_of_any_field_changes_an_object_or_is_named(section: str) -> Non
         observers = {"replicas": 1} | (value if section == "observers" else {})
         return plan_world(world(**{section: value, "observers": observers}), [], [])
 
-    before = objects_of(plan_world(world(observers={"replicas": 1}), [], []))
+    unedited = objects_of(plan_world(world(observers={"replicas": 1}), [], []))
     for path, choices in itertools.groupby(values(fields_of(WorldSpec)[section].check, section), lambda item: item[0]):
-        plans = []
+        plans, required = [], REQUIRED_WITH.get(path)
+        before = objects_of(edited(required)) if required else unedited
         for _, value in choices:
             try:
-                plans.append(edited(value))
+                plans.append(edited(required | value if required else value))
             except InvalidManifest:
                 continue
         says = any(not_effective(plan.world) or without_effect(plan.world, NEW_WORLD) for plan in plans)
@@ -112,16 +113,21 @@ SECTIONS = [name for name in fields_of(WorldSpec) if name not in WITH_OTHERS]
 
 @pytest.mark.parametrize("section", few_of(SECTIONS))
 async def test_an_edit_of_a_running_world_is_done_or_refused_or_named_by_a_condition(section: str) -> None:
-    world = await running(1, observers={"replicas": 1})
-    before = made_for(world)
+    unedited = await running(1, observers={"replicas": 1})
     found = values(fields_of(WorldSpec)[section].check, section)
     # The operator does not look into an affinity.
     for path, choices in itertools.groupby(found, lambda item: re.sub("(?<=affinity).*|\\[\\]", "", item[0])):
         if path.startswith(WITH_OTHERS):
             continue
+        world, required = unedited, REQUIRED_WITH.get(path)
+        if required:
+            world = unedited.copy()
+            world.apply("World", "aurora", **{section: required})
+            await world.settle()
+        before = made_for(world)
         for _, value in choices:
             harness = world.copy()
-            harness.apply("World", "aurora", **{section: value})
+            harness.apply("World", "aurora", **{section: required | value if required else value})
             try:
                 old, new = (parse_manifest(item.kube.read("World", "aurora")) for item in (world, harness))
             except InvalidManifest:
