@@ -24,6 +24,7 @@ from agentworld_core.ledger.block import Execution, HeaderInput, StateChunk, blo
 from agentworld_core.ledger.chain import ChainState, Journal
 from agentworld_core.ledger.first_state import FirstState
 from agentworld_core.ledger.genesis import chain_from_genesis
+from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
 from agentworld_core.membership.revocation import set_hash
@@ -51,7 +52,6 @@ from agentworld_core.messages import (
     WorldHeadAnnounce,
 )
 from agentworld_core.ordering.lease import WriterTransfer
-from agentworld_core.ordering.omissions import Omission, Omissions
 from agentworld_core.ordering.origins import ActionOrigins
 from agentworld_core.set_reconciliation import CompareSet, SetDifference, cells_to_bytes, next_size, sketch
 from agentworld_core.signing import Ed25519Signer, add_signature, sign

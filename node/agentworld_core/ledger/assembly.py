@@ -17,7 +17,7 @@ only, and recording it would fork the world.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from agentworld_core.codec import encode
@@ -174,7 +174,7 @@ class _Trial:
         self.done = _NOT_STARTED
         self._chain = chain
         self._actions = actions
-        self._now_ms = (lambda: 0) if clock is None else clock.wall_ms
+        self._now_ms: Callable[[], int] = (lambda: 0) if clock is None else clock.wall_ms
         self._clock = clock if is_timed else None
         self._sandbox: TimedSandbox | None = None
         self._started_ms = self._actions_started_ms = 0

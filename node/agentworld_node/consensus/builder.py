@@ -14,9 +14,9 @@ from agentworld_core.ledger.assembly import Assembly, assemble_block, time_befor
 from agentworld_core.ledger.block import Execution, HeaderInput, reissue_block
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.deadline import DEADLINE_MS, Clock
+from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, describe_omission, omission_of
+from agentworld_core.ledger.pacing import BlockSizer, SlowLeaderDetector
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory, Round, WorldBlock
-from agentworld_core.ordering.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omission, describe_omission, omission_of
-from agentworld_core.ordering.pacing import BlockSizer, SlowLeaderDetector
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.modules.execution import warm_up
 

@@ -15,8 +15,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Unauthorized
 from agentworld_core.ids import topic
-from agentworld_core.messages import WorldBlock
-from agentworld_core.ordering.omissions import (
+from agentworld_core.ledger.omissions import (
     Omission,
     Omissions,
     SetAside,
@@ -24,6 +23,7 @@ from agentworld_core.ordering.omissions import (
     describe_omission,
     remedy_for,
 )
+from agentworld_core.messages import WorldBlock
 from agentworld_node.consensus.beat_timer import BeatTimer
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics

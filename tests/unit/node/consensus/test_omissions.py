@@ -14,10 +14,10 @@ import pytest
 from agentworld_client.errors import GatewayError
 from agentworld_core.codec import encode
 from agentworld_core.ids import topic
+from agentworld_core.ledger import pacing
+from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.messages import Actions
-from agentworld_core.ordering import pacing
-from agentworld_core.ordering.omissions import Omission, Omissions
 from agentworld_core.world.state import RULES, BeatRecord
 from agentworld_node.consensus import beat_timer
 from agentworld_node.gateway import gateway as gateway_module

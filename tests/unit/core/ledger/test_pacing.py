@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from agentworld_core.ledger.assembly import Failure
 from agentworld_core.ledger.deadline import TARGET_MS, DeadlineExceeded
-from agentworld_core.ordering.pacing import SLOW_FOR_MS, STEP_DOWN_INTERVAL_MS, BlockSizer, SlowLeaderDetector
+from agentworld_core.ledger.pacing import SLOW_FOR_MS, STEP_DOWN_INTERVAL_MS, BlockSizer, SlowLeaderDetector
 from agentworld_core.world.modules.sandbox import SandboxFault
 
 
