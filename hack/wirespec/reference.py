@@ -15,8 +15,8 @@ from agentworld_core.codec_plans import MAX_DEPTH
 from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES, AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger import errors as ledger_errors
+from agentworld_core.ledger import omissions
 from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
-from agentworld_core.ordering import omissions
 from agentworld_core.signing import signed_bytes
 from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
