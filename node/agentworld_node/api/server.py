@@ -560,6 +560,7 @@ async def time_(request: web.Request) -> web.Response:
     node.held.look()
     hold, last = node.held.now, last_beat(node.ledger.chain.tree) if node.ledger.executes else None
     told = {"paused": hold.paused, "speed": hold.speed, "beat": None if last is None else last.beat}
+    told["beat_postponed"] = node.executor.beat.is_postponed
     return web.json_response(told | {"control": hold.control or None, "recording": hold.recording})
 
 

@@ -58,6 +58,8 @@ def _in_words(now: Mapping[str, Any]) -> str:
     if now["paused"]:
         at = "" if now["beat"] is None else f" after beat {now['beat']}"
         return f"the world is paused{at}{fast and f'; it will run {fast}'}"
+    if now.get("beat_postponed"):
+        return "actions are committed, but time stands still because the beat is postponed; see agentworld status"
     if fast and now["beat"] is None:
         return f"the world runs; beats would come {fast}, but no rule listens to them"
     return f"the world runs {fast or 'at its usual speed'}"

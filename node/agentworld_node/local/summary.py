@@ -71,9 +71,10 @@ def with_findings(base: WorldState, seen: Pass) -> WorldState:
     """Returns a state with what is wrong with the world or under way, as conditions and in words."""
     before = {row["type"]: row for row in base.conditions}
     found = judge(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in seen.faults])
-    # Who cannot vote now may come back by itself; all else that is wrong needs a person. A nearly full state is only a
-    # note: commands that wait for the world to settle fail on a problem, and such a world must still start.
-    warnings = (reasons.NODES_NOT_READY, reasons.STATE_NEARLY_FULL)
+    # Who cannot vote now may come back by itself; all else that is wrong needs a person. A nearly full state and a
+    # postponed beat are only notes. Commands that wait for the world to settle fail on a problem, and such a world must
+    # still start, because only a running world can get a higher limit or corrected rules.
+    warnings = (reasons.NODES_NOT_READY, reasons.STATE_NEARLY_FULL, reasons.BEAT_POSTPONED)
     faults = [item for item in found if item.type == reasons.DEGRADED and item.reason not in warnings]
     told = [*_ELSEWHERE, *(item.reason for item in faults)]
     return dataclasses.replace(

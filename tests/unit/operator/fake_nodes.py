@@ -129,6 +129,7 @@ class FakeNodes:
         self.used_percent: dict[str, int] = {}
         """How full the disks of nodes are, for those that are not nearly empty."""
         self.state_bytes = self.state_limit_bytes = 0
+        self.beat_problem = ""
         self.restarts: list[str] = []
         self.proofs: list[Equivocation] = []
         self.progress: dict[str, ProgressVerdict] = {}
@@ -180,6 +181,7 @@ class FakeNodes:
             storage_checked=node.synced,
             state_bytes=self.state_bytes,
             state_limit_bytes=self.state_limit_bytes,
+            beat_problem=self.beat_problem,
             storage_used_percent=self.used_percent.get(node.node_id, 10),
             bucket_complete=self.bucket_ms > 0,
             bucket_problem=self.bucket_problem,

@@ -137,6 +137,7 @@ async def test_a_failing_beat_is_postponed_until_it_works_again(
             assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
         assert beats(world) == last_beat
         assert "in module clock" in (await client.status())["proposer"]["beat_problem"]
+        assert (await client.time())["beat_postponed"]
         await eventually(lambda: "beat_postponed" in alert_codes(world))
         beat.clear()
         await eventually(lambda: beats(world) > last_beat + 1)
