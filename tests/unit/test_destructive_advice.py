@@ -75,6 +75,10 @@ CASES = {
         "node/maintenance/test_repair.py",
         "test_a_new_log_of_votes_needs_a_new_key",
     ),
+    "or delete data that nobody needs": (
+        "core/world/modules/test_capacity.py",
+        "test_governance_raises_the_limit_of_a_full_world_with_new_helpers",
+    ),
     "agentworld reset": (
         "node/cli/test_own_worlds.py",
         "test_a_project_does_not_delete_the_world_of_another_one",
@@ -95,6 +99,7 @@ HARMLESS = (
     "Kubernetes would delete them again",
     "docs/kubernetes.md says how to delete the former one",
     "--force-reinstall",
+    "HTTP connections reset",  # the help of a metric
     "annotate --overwrite aw/{world.name} {ADOPT}",
 )
 

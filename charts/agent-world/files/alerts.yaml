@@ -52,8 +52,8 @@ groups:
             The state of {{ $labels.namespace }}/{{ $labels.agentworld_dev_world }} uses
             {{ $value | humanizePercentage }} of its maximum size.
           description: >-
-            Actions that would exceed the limit are refused. Delete objects, messages or rows, or give the nodes more
-            memory and raise the limit with agentworld proposal state-limit.
+            Actions that would exceed the limit are refused. Give the nodes more memory and raise the limit with
+            agentworld proposal state-limit, or delete data that nobody needs.
 
       - alert: ConflictingVotes
         # Proofs are kept for ever, so only those of the last day count.
