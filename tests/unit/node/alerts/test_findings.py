@@ -13,6 +13,7 @@ from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_
 from agentworld_core.consensus.status import COMPARING, IDLE
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.world.modules import capacity
+from agentworld_core.world.tree import Tree
 from agentworld_node.alerts.findings import FaultFinder
 from agentworld_node.alerts.queue import Counters
 from tests.unit.core.consensus.test_evidence import proof
@@ -165,6 +166,7 @@ class Parts:
             evidence={},
             genesis=SimpleNamespace(world_id="aurora"),
             height=0,
+            chain=SimpleNamespace(tree=Tree.empty()),
             directory_at=lambda _height: first_directory({"v0": 1}),
         )
         self.comparer = SimpleNamespace(

@@ -14,6 +14,7 @@ from agentworld_core.errors import InvalidField, NotFound, Unauthorized, Unsuppo
 from agentworld_core.world.actions import Actors, check_prospects
 from agentworld_core.world.kernel import replay_events, step
 from agentworld_core.world.state import RULES, AgentCount, AgentRecord
+from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld
 
 AFTER = [{"action_kinds": ["law.*"], "stage": "post_action"}]
@@ -193,8 +194,11 @@ def test_whoever_leaves_is_removed_or_comes_back_the_world_is_what_a_plain_model
         actions, expected = [], []
         for deed, name, other, number in block:
             if deed == "again":
-                actions += [signed[number % len(signed)]] if signed else []
-                expected += ["nonce_used"] if signed else []
+                if signed:
+                    actions.append(signed[number % len(signed)])
+                    # The refused action of a thief leaves no nonce record, so it is refused for the same reason again.
+                    is_stolen = actions[-1].public_key == signer("thief").public_key
+                    expected.append("unauthorized" if is_stolen else "nonce_used")
                 continue
             kind, payload = {
                 "leave": ("agent.leave", {}),
