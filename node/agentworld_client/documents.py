@@ -42,6 +42,14 @@ def receipt_document(receipt: Receipt) -> dict[str, Any]:
 
 def events_document(bundle: BlockBundle, events: Iterable[WorldEvent], receipts: Iterable[Receipt]) -> dict[str, Any]:
     """Returns a block with its events and what became of its actions, as followers of a gateway get it."""
+    block = lazy_events_document(bundle, events, receipts)
+    return block | {"events": list(block["events"])}
+
+
+def lazy_events_document(
+    bundle: BlockBundle, events: Iterable[WorldEvent], receipts: Iterable[Receipt]
+) -> dict[str, Any]:
+    """Return an ``events_document`` whose ``events`` is an iterator, which converts one event at a time."""
     block = bundle.block
     return {
         "height": block.height,
@@ -62,5 +70,16 @@ def events_document(bundle: BlockBundle, events: Iterable[WorldEvent], receipts:
             }
             for action, receipt in zip(bundle.batch.actions, receipts, strict=True)
         ],
-        "events": [document(event) for event in events],
+        "events": map(_event_document, events),
+    }
+
+
+def _event_document(event: WorldEvent) -> dict[str, Any]:
+    """Return the same as ``document``, without its search for the fields, which is slow for thousands of events."""
+    return {
+        "event_id": event.event_id,
+        "tick": event.tick,
+        "caused_by": event.caused_by,
+        "kind": event.kind,
+        "payload": document(event.payload),
     }

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import field, fields, replace
 from functools import cached_property
 from typing import TypeVar
 
-from agentworld_core.codec import decode, encode, message
+from agentworld_core.codec import decode, decode_items, encode, estimate_decoded_bytes, message
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, InvalidField, NewerFormat, NotFound, StateMismatch
 from agentworld_core.hashing import content_id
@@ -228,6 +228,9 @@ def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tupl
 
 # Journal of a block: its events in segments, stored by content id.
 
+# Decoding a whole segment is faster than decoding each event, so we do that up to this estimated size in memory.
+# A full block of moves stays below it.
+MAX_DECODED_SEGMENT_BYTES = 24 * 1024 * 1024
 MAX_SEGMENTS = 4096
 """Largest number of segments that a block can name."""
 SEGMENT_LIMIT = 256 * 1024 * 1024
@@ -289,19 +292,37 @@ def read_events(segments: Sequence[JournalSegmentRef], fetch: Callable[[str], by
     Raises HashMismatch for data with another id or size, StateMismatch when event ids differ from the refs or have a
     gap, and MalformedEncoding for data that is no segment.
     """
-    events: list[WorldEvent] = []
+    return tuple(iter_events(segments, fetch, save_memory=False))
+
+
+def iter_events(
+    segments: Sequence[JournalSegmentRef], fetch: Callable[[str], bytes], *, save_memory: bool = True
+) -> Iterator[WorldEvent]:
+    """Yield the events that ``read_events`` returns, and raise the same errors when the iteration reaches them.
+
+    With ``save_memory``, a segment that would take much memory as a whole is decoded event by event.
+    """
+    expected = segments[0].from_event_id if segments else 0
     for ref in segments:
         data = fetch(ref.content_hash)
         if content_id(data) != ref.content_hash or len(data) != ref.size_bytes:
             raise HashMismatch("a journal segment is not what its ref says", field="segment", value=ref.content_hash)
-        found = decode(EventSegment, data, limit=SEGMENT_LIMIT).events
-        expected = events[-1].event_id + 1 if events else ref.from_event_id
-        ids = [event.event_id for event in found]
-        if not ids or ids != list(range(expected, expected + len(ids))) or ids[-1] != ref.to_event_id:
-            raise StateMismatch(
-                "a journal segment does not hold the events of its ref", field="segment", value=expected
-            )
-        if ids[0] != ref.from_event_id:
+        events: Iterable[WorldEvent]
+        if save_memory and estimate_decoded_bytes(data) > MAX_DECODED_SEGMENT_BYTES:
+            events = decode_items(WorldEvent, data, container=EventSegment, limit=SEGMENT_LIMIT)
+        else:
+            events = decode(EventSegment, data, limit=SEGMENT_LIMIT).events
+        first = expected
+        for event in events:
+            if event.event_id != expected:
+                raise _wrong_events(first)
+            expected += 1
+            yield event
+        if expected == first or expected - 1 != ref.to_event_id:
+            raise _wrong_events(first)
+        if first != ref.from_event_id:
             raise StateMismatch("a journal segment begins elsewhere", field="from_event_id", value=ref.from_event_id)
-        events.extend(found)
-    return tuple(events)
+
+
+def _wrong_events(first_event_id: int) -> StateMismatch:
+    return StateMismatch("a journal segment does not hold the events of its ref", field="segment", value=first_event_id)

@@ -110,11 +110,14 @@ async def _list(request: web.Request, node: Node, start: int, to: int, wanted: E
     return await packed(request, b'{"blocks":[%b],"next":%b}' % (b",".join(found), following))
 
 
-async def block_events(node: Node, height: int) -> dict[str, Any]:
-    """Returns a committed block with its events, from a peer where this node no longer has it."""
+async def block_events(node: Node, height: int, *, caused_by: str) -> dict[str, Any]:
+    """Return a committed block with the events of one action, from a peer if this node no longer has it."""
     if height < node.ledger.first_height:
-        return await node.history.block_events(height)
-    return await in_decoder_thread(node.ledger.block_events, height)
+        block = await node.history.block_events(height)
+    else:
+        block = await in_decoder_thread(node.ledger.lazy_block_events, height)
+    events = await in_decoder_thread(lambda: [event for event in block["events"] if event["caused_by"] == caused_by])
+    return block | {"events": events}
 
 
 async def _read(
@@ -139,7 +142,7 @@ def _read_own(
     heights = ledger.heights_with(wanted.keys, start, end, most=most)
     for count, height in enumerate(heights, 1):
         try:
-            block = BlockText(ledger.block_events(height))
+            block = BlockText(ledger.lazy_block_events(height))
         except AgentWorldError:
             if count == 1:
                 raise

@@ -12,6 +12,7 @@ from typing import Any
 
 from agentworld_client.events import EVERYTHING, EventFilter, actors_of, index_of
 from agentworld_core.errors import AgentWorldError
+from agentworld_core.world.modules.apply import MODULE_EMITTED
 from agentworld_node.api.limits import MAX_HEIGHT, in_decoder_thread
 from agentworld_node.async_tools import rest
 from agentworld_node.node import Node
@@ -30,21 +31,33 @@ _encoded = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class BlockText:
-    """A block with its events as JSON, made of parts that are encoded once for all who want them."""
+    """A block with its events as JSON, made of parts that are encoded once for all who want them.
+
+    The events may be an iterator. Only their JSON is kept, because a decoded payload can be twenty times as large.
+    """
 
     def __init__(self, block: dict[str, Any]):
         self.height = int(block["height"])
-        self._events: list[dict[str, Any]] = block["events"]
-        actors = actors_of(block)
-        self.keys = index_of((one["kind"], one["payload"], actors.get(one["caused_by"])) for one in self._events)
+        self._events: list[dict[str, Any]] = []  # only the fields that a filter by kind needs, and the cause
+        self._parts: dict[int, str] = {}
+        self.keys = index_of(self._encode_events(block))
         self._outcomes: list[dict[str, Any]] = block["outcomes"]
         self._head = _encoded({**block, "outcomes": [], "events": []}).removesuffix('[],"events":[]}')
         self._outcomes_of = defaultdict[str, list[int]](list)
         for place, outcome in enumerate(self._outcomes):
             self._outcomes_of[outcome["id"]].append(place)
-        self._parts: dict[int, str] = {}
         self._whole: dict[EventFilter, bytes | None] = {}
         self._cached_bytes = 0
+
+    def _encode_events(self, block: dict[str, Any]) -> Iterator[tuple[str, Any, str | None]]:
+        """Encode each event, and yield its kind, payload and actor for the index."""
+        actors = actors_of(block)
+        for place, event in enumerate(block["events"]):
+            kind, payload, cause = event["kind"], event["payload"], event["caused_by"]
+            self._parts[place] = _encoded(event)
+            name = {"kind": payload["kind"]} if kind == MODULE_EMITTED else None
+            self._events.append({"kind": kind, "payload": name, "caused_by": cause})
+            yield kind, payload, actors.get(cause)
 
     def of(self, wanted: EventFilter) -> bytes | None:
         """Returns it with the wanted events and the actions that caused them, None when it has no such events."""
@@ -75,7 +88,7 @@ class BlockText:
     def _part(self, place: int) -> str:
         """Returns an event by its place, or the outcome of an action, whose places count from -1 down."""
         if place not in self._parts:
-            self._parts[place] = _encoded(self._events[place] if place >= 0 else self._outcomes[~place])
+            self._parts[place] = _encoded(self._outcomes[~place])
         return self._parts[place]
 
 
@@ -175,7 +188,7 @@ class Followers:
             del block, told  # or they would stay in memory until the next block
 
     def _read(self, height: int) -> BlockText:
-        block = BlockText(self._ledger.block_events(height))
+        block = BlockText(self._ledger.lazy_block_events(height))
         if "" in self._by_key:
             block.of(EVERYTHING)  # in this thread, since it takes longest
         return block

@@ -264,12 +264,13 @@ async def receipt(request: web.Request) -> web.Response:
 
 async def _whole(node: Node, receipt: Receipt) -> dict[str, Any]:
     """Returns a committed action with all that belongs to it."""
-    bundle, events = await _bundle(node, receipt.height), await block_events(node, receipt.height)
+    bundle = await _bundle(node, receipt.height)
+    events = await block_events(node, receipt.height, caused_by=receipt.action_id)
     if bundle is None:
         raise NotFound("this node has no such block", field="height", value=receipt.height)
     return {
         "action": _signed(bundle.batch.actions[receipt.position]),
-        "caused": [event for event in events["events"] if event["caused_by"] == receipt.action_id],
+        "caused": events["events"],
         "block": {
             "block_hash": events["block_hash"],
             "timestamp_ms": events["timestamp_ms"],

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.documents import events_document
+from agentworld_client.documents import lazy_events_document
 from agentworld_client.events import EventKeys
 from agentworld_core.codec import array_head, decode, encode
 from agentworld_core.consensus.events import LockedValue
@@ -30,7 +30,7 @@ from agentworld_core.errors import (
     Unsupported,
 )
 from agentworld_core.ledger.block import Execution
-from agentworld_core.ledger.chain import ChainLinks, ChainState, read_events, renewed, without_state
+from agentworld_core.ledger.chain import ChainLinks, ChainState, iter_events, renewed, without_state
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.validate import Verified, replay_bundle
@@ -466,13 +466,18 @@ class Ledger:
 
     def block_events(self, height: int) -> dict[str, Any]:
         """Returns a committed block with its events, as JSON for followers."""
+        block = self.lazy_block_events(height)
+        return block | {"events": list(block["events"])}
+
+    def lazy_block_events(self, height: int) -> dict[str, Any]:
+        """Return ``block_events`` with an iterator as ``events``, which reads and decodes them as it advances."""
         bundle = self.bundle(height)
         if bundle is None:
             raise NotFound("is not committed here", field="height", value=height)
         receipts = self._receipts.get(height)
         if receipts is None:
             receipts = decode_receipts(self._own_blob(bundle.block.receipts_root))
-        return events_document(bundle, read_events(bundle.block.segments, self._own_blob), receipts)
+        return lazy_events_document(bundle, iter_events(bundle.block.segments, self._own_blob), receipts)
 
     def heights_with(self, keys: EventKeys, start: int, end: int, *, most: int) -> list[int]:
         """Returns the first blocks of a span that may have such events, without reading any."""
@@ -499,11 +504,16 @@ class Ledger:
 
     def journal(self, height: int) -> tuple[WorldBlock, tuple[WorldEvent, ...]]:
         """Returns a committed block and its events."""
+        block, events = self.lazy_journal(height)
+        return block, tuple(events)
+
+    def lazy_journal(self, height: int) -> tuple[WorldBlock, Iterator[WorldEvent]]:
+        """Return a committed block and an iterator that reads and decodes its events as it advances."""
         self._check_held(height)
         block = self.block(height)
         if block is None:
             raise NotFound("is not committed here", field="height", value=height)
-        return block, read_events(block.segments, self._own_blob)
+        return block, iter_events(block.segments, self._own_blob)
 
     def _check_held(self, height: int) -> None:
         if 0 < height < self.first_height:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from agentworld_client.documents import events_document
+from agentworld_client.documents import lazy_events_document
 from agentworld_core.codec import decode, encode
 from agentworld_core.content import ANSWER_BYTES, MAX_BLOB_BYTES, QUESTION_BYTES, Contents, GetContents, check_contents
 from agentworld_core.dataclass import dataclass
@@ -27,7 +27,7 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ids import protocol
 from agentworld_core.ledger.block import block_hash_of, load_manifest
-from agentworld_core.ledger.chain import read_events
+from agentworld_core.ledger.chain import iter_events
 from agentworld_core.ledger.validate import check_alone
 from agentworld_core.messages import (
     BlockBundle,
@@ -98,7 +98,7 @@ class History:
             return await self._before(start, limit)
 
     async def block_events(self, height: int) -> dict[str, Any]:
-        """Returns such a block with its events, as JSON for followers."""
+        """Returns such a block with its events, as ``Ledger.lazy_block_events`` does."""
         async with self._for_clients:
             (bundle,) = await self._before(height, 1)
             root = bundle.block.receipts_root
@@ -106,18 +106,16 @@ class History:
 
         def shown() -> dict[str, Any]:
             receipts = decode_receipts(blobs[root])
-            return events_document(bundle, read_events(bundle.block.segments, blobs.__getitem__), receipts)
+            return lazy_events_document(bundle, iter_events(bundle.block.segments, blobs.__getitem__), receipts)
 
         return await asyncio.to_thread(shown)
 
-    async def journals(self, start: int, *, limit: int) -> list[tuple[WorldBlock, tuple[WorldEvent, ...]]]:
+    async def journals(self, start: int, *, limit: int) -> list[tuple[WorldBlock, Iterator[WorldEvent]]]:
         """Returns such blocks with their events, from a height on, at most so many and at least one."""
         async with self._for_clients:
             blocks = [bundle.block for bundle in await self._before(start, limit)]
             blobs = await self._fetch(segment.content_hash for block in blocks for segment in block.segments)
-        return await asyncio.to_thread(
-            lambda: [(block, read_events(block.segments, blobs.__getitem__)) for block in blocks]
-        )
+        return [(block, iter_events(block.segments, blobs.__getitem__)) for block in blocks]
 
     async def snapshot(self, reference: str) -> dict[str, bytes]:
         """Returns the manifest and the chunks of a snapshot that this node does not have, by content id."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
@@ -34,6 +34,8 @@ BYTES_KEPT = 16 * 1024 * 1024
 # Each page of a difference needs two states, so that many stay cached whatever their size.
 MIN_STATES_KEPT = 2
 BLOCKS_AT_ONCE = 256
+# A replay holds every changed record decoded, at up to sixty times its size, until it writes the records to the tree.
+REPLAYED_BYTES_AT_ONCE = 128 * 1024
 """Blocks that are replayed before their state is hashed and compared with that of the last one."""
 WAITING = 4
 """States that wait to be written; while a node catches up, others are left out."""
@@ -188,7 +190,7 @@ class PastStates:
         start, first = moment.height + 1, self.ledger.first_height
         if start >= first:
             heights = range(start, start + count)
-            return await asyncio.to_thread(lambda: _replay(moment, map(self.ledger.journal, heights)))
+            return await asyncio.to_thread(lambda: _replay(moment, map(self.ledger.lazy_journal, heights)))
         try:
             journals = await self.history.journals(start, limit=min(count, first - start, FETCHED_AT_ONCE))
         except NotFound as error:
@@ -205,17 +207,18 @@ def _restore(block: WorldBlock, fetch: Fetch) -> Moment:
     return Moment(block.height, block_hash_of(block), tree.root, tree)
 
 
-def _replay(moment: Moment, journals: Iterable[tuple[WorldBlock, tuple[WorldEvent, ...]]]) -> Moment:
+def _replay(moment: Moment, journals: Iterable[tuple[WorldBlock, Iterable[WorldEvent]]]) -> Moment:
     """Returns the state after the next blocks; raises HashMismatch when it is not the one that the last block names."""
-    last: list[WorldBlock] = []
-
-    def events() -> Iterator[WorldEvent]:
-        for block, found in journals:
-            last[:] = [block]
-            yield from found
-
-    tree = replay_events(moment.tree, events())
-    (block,) = last
+    tree, pending, pending_bytes = moment.tree, list[WorldEvent](), 0
+    for block, events in journals:
+        size = sum(segment.size_bytes for segment in block.segments)
+        count = sum(segment.to_event_id - segment.from_event_id + 1 for segment in block.segments)
+        for event in events:
+            pending.append(event)
+            pending_bytes += size // count  # the average, because measuring an event would mean encoding it again
+            if pending_bytes >= REPLAYED_BYTES_AT_ONCE:
+                tree, pending, pending_bytes = replay_events(tree, pending), [], 0
+    tree = replay_events(tree, pending)
     if tree.root != block.state_root:
         raise HashMismatch(f"the events lead to {tree.root}", field="block.state_root", value=block.state_root)
     return Moment(block.height, block_hash_of(block), tree.root, tree)

@@ -100,13 +100,13 @@ async def test_blocks_without_a_wanted_event_are_not_read(
 
 
 def count_reads(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    read, block_events = [], ledger.block_events
+    read, block_events = [], ledger.lazy_block_events
 
     def reading(height: int) -> dict[str, Any]:
         read.append(height)
         return block_events(height)
 
-    monkeypatch.setattr(ledger, "block_events", reading)
+    monkeypatch.setattr(ledger, "lazy_block_events", reading)
     return read
 
 
