@@ -2,7 +2,8 @@
 
 ``python -m tests.bench.client_memory`` starts a world on loopback, and adds one kind of client after the other. The
 clients read nothing, and come from many addresses. After each kind, a client that does read fetches a state page.
-The exit code is 1 if the gateway has exceeded the memory limit of the example in docs/kubernetes.md.
+The world has the limits of the example in docs/kubernetes.md, and its state and mempool are nearly full.
+The exit code is 1 if the gateway has exceeded the memory limit of that example.
 """
 
 from __future__ import annotations
@@ -11,13 +12,15 @@ import argparse
 import asyncio
 import gzip
 import json
+import os
 import re
+import signal
 import socket
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -30,10 +33,14 @@ from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api.connections import MAX_CONNECTIONS
 from agentworld_node.api.limits import AGENTS_AT_ONCE, BODIES_AT_ONCE, MAX_BODY_BYTES, STREAMS_AT_ONCE
-from tests.integration.worlds import LocalWorld, agents, registrations, world
+from tests.integration.worlds import LocalWorld, agents, registrations, until, world
 
 GATEWAY, VALIDATOR = "aurora-gateway-0", "aurora-0"
 LIMIT_MIB = 512
+MAX_STATE_BYTES = 8 * 1024 * 1024
+# The example allows 256 actions of 64 KiB. Without modules an action has at most 16 KiB, so we take four times as many.
+MEMPOOL_ACTIONS = 1024
+LARGE_BLOCKS = 7  # with the one at the end, they fill nine tenths of the state
 ADDRESSES = 16
 SETTLE_SECONDS = 3
 OBJECT_DATA = {
@@ -111,25 +118,66 @@ async def commit_large_block(running: LocalWorld, actor: Agent, numbers: Iterato
     async with aiohttp.ClientSession() as session, session.post(url, data=body, headers=headers) as response:
         receipts = (await response.json())["results"]
     assert all(receipt["ok"] for receipt in receipts), receipts[0]
+    # A leader that is short of CPU time splits the actions too, which lowers the peak.
+    print(f"{len(actions)} objects in {len({receipt['height'] for receipt in receipts})} blocks", flush=True)
     return int(receipts[-1]["height"])
+
+
+@contextmanager
+def paused(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+async def fill_mempool(port: int, actor: Agent) -> list[str]:
+    """Submit large actions until the mempool refuses one, and return the ids of the accepted ones."""
+    url, headers = f"http://127.0.0.1:{port}/v1/actions", {"Content-Type": "application/cbor"}
+    accepted: list[str] = []
+    async with aiohttp.ClientSession() as session:
+        while len(accepted) < MEMPOOL_ACTIONS:
+            # The object exists, so the action does not grow the state.
+            action = actor.act("object.create", {"object_id": "o0", "data": OBJECT_DATA["text"]})
+            async with session.post(url, data=encode(action), headers=headers) as response:
+                if not response.ok:
+                    assert len(accepted) > MEMPOOL_ACTIONS * 7 // 8, await response.text()
+                    break
+            accepted.append(action.action_id)
+    return accepted
+
+
+async def is_committed(port: int, action_id: str) -> bool:
+    url = f"http://127.0.0.1:{port}/v1/actions/{action_id}"
+    async with aiohttp.ClientSession() as session, session.get(url) as response:
+        return bool((await response.json()).get("status") == "committed")
 
 
 async def measure(folder: Path, data: Any) -> int:
     """Return the peak resident memory of the gateway in MiB."""
-    async with LocalWorld(folder, world(1)) as running:
+    # Without a limit for each source, one address can fill the mempool.
+    mempool = {"maxActions": MEMPOOL_ACTIONS, "maxPerActor": MEMPOOL_ACTIONS, "maxPerSource": 0}
+    async with LocalWorld(folder, world(1, genesis={"maxStateBytes": MAX_STATE_BYTES}, mempool=mempool)) as running:
         await running.up()
         pid = running.note_processes()[GATEWAY]
         port = http_port(running, GATEWAY)
-        (actor,), numbers = agents(1), count()
+        (actor, filler), numbers = agents(2), count()
         async with running.client(GATEWAY) as client:
-            await client.submit(registrations([actor]), wait=True)
-        for _ in range(2):
+            await client.submit(registrations([actor, filler]), wait=True)
+        for _ in range(LARGE_BLOCKS):
             height = await commit_large_block(running, actor, numbers, data)
         await report(f"full blocks up to height {height}", pid, port)
         with ExitStack() as sockets:
-            for name, requests in list_clients(height):
-                await connect_all(sockets, port, requests)
-                await report(f"{len(requests)} {name}", pid, port)
+            with paused(running.note_processes()[VALIDATOR]):  # otherwise it would empty the mempool
+                waiting = await fill_mempool(port, filler)
+                await report(f"{len(waiting)} actions in the mempool", pid, port)
+                for name, requests in list_clients(height):
+                    await connect_all(sockets, port, requests)
+                    await report(f"{len(requests)} {name}", pid, port)
+            validator_port = http_port(running, VALIDATOR)
+            await until(lambda: is_committed(validator_port, waiting[-1]), "the mempool is empty", seconds=120)
+            await report("the mempool is committed", pid, port)
             await commit_large_block(running, actor, numbers, data)
             await report("another full block", pid, port)
         return memory_mib(pid, "VmHWM")
