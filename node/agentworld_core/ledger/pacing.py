@@ -32,9 +32,9 @@ class BlockSizer:
         if not count:
             return
         took_all = count >= waiting
-        # The time of a small, quick block is mostly overhead, and would give an estimate that is far too low.
-        is_negligible = took_all and assembly.actions_ms < TARGET_MS // 10
-        self._limit_by_time = None if is_negligible else max(1, count * TARGET_MS // max(assembly.actions_ms, 1))
+        # Without a backlog there is nothing to limit. The time of a small block is also mostly overhead, and would give
+        # an estimate that is far too low.
+        self._limit_by_time = None if took_all else max(1, count * TARGET_MS // max(assembly.actions_ms, 1))
         if assembly.overflowed:
             self._overflowed_at = count + 1
             self._limit_by_cost = max(1, count * 3 // 4)

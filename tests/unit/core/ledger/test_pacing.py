@@ -23,7 +23,7 @@ def test_the_next_block_is_sized_for_the_target_time() -> None:
     assert record(sizer, 50, waiting=5000, ms=TARGET_MS // 5) == 250
     assert record(sizer, 1, waiting=5000, ms=4 * TARGET_MS) == 1
     assert record(sizer, 0, waiting=5000) == 1
-    assert record(sizer, 1, waiting=1, ms=5) is None
+    assert record(sizer, 1, waiting=1, ms=TARGET_MS // 2) is None
 
 
 def test_after_an_overflow_blocks_grow_slowly_at_first_and_then_double() -> None:
