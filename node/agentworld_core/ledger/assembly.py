@@ -17,8 +17,10 @@ only, and recording it would fork the world.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import accumulate
 
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -43,6 +45,8 @@ from agentworld_core.world.modules.sandbox import Sandbox
 
 PROPOSAL_BYTES = 960 * 1024
 """The largest proposal. It must fit one gossip message with its envelope."""
+_BLOCK_BYTES = 8 * 1024
+"""The usual size of a proposal without its actions. The exact size is checked after the trial."""
 
 _NOT_STARTED, _BEFORE_ACTIONS = -2, -1
 
@@ -109,6 +113,7 @@ def assemble_block(
     failures: list[Failure] = []
     overflowed = beat_only = False
     is_timed = True
+    actions = actions[: _count_fitting(actions)]
     while True:
         trial = _Trial(chain, actions, header, clock, is_timed=is_timed)
         try:
@@ -146,6 +151,12 @@ def assemble_block(
             )
         # The remaining work has just been done in time. Timing it again could only discard it once more.
         actions, beat_only, is_timed = actions[:count], trial.has_beat and count == 0, False
+
+
+def _count_fitting(actions: Sequence[ActionEnvelope]) -> int:
+    """Return how many actions fit a proposal by their size, so that no trial is wasted on finding that out."""
+    sizes = list(accumulate(map(len, map(encode, actions))))
+    return max(1, bisect_right(sizes, PROPOSAL_BYTES - _BLOCK_BYTES))
 
 
 class _Cut(Exception):

@@ -595,7 +595,7 @@ class Deduplicator:
         candidates = []
         for action in fresh:
             window = nonces(action.actor_id, action.public_key)
-            if not window.low or not window.usable(action.nonce):
+            if not (window.low or window.used) or not window.usable(action.nonce):
                 candidates.append(action.action_id)
         if not candidates:
             return fresh

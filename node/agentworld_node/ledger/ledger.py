@@ -118,6 +118,7 @@ class Ledger:
         self._receipts: OrderedDict[int, tuple[Receipt, ...]] = OrderedDict()
         self._receipt_sizes: dict[int, int] = {}
         self._recent: dict[str, Receipt] = {}
+        self._head_certificate: CommitCertificate | None = None
         self.revocations = recovery.revocations
         self.evidence = recovery.evidence
         self.durable_votes = votes_above(folder.votes, chain.height)
@@ -322,6 +323,9 @@ class Ledger:
 
     def certificate(self, height: int) -> CommitCertificate | None:
         """Returns the certificate of a committed height."""
+        # The head is announced after each commit, which would otherwise read and decompress its whole block again.
+        if self._head_certificate is not None and self._head_certificate.height == height:
+            return self._head_certificate
         parts = self._parts(height)
         return None if parts is None else decode(CommitCertificate, parts[2], limit=MAX_BLOB_BYTES)
 
@@ -696,6 +700,7 @@ class Ledger:
         return True
 
     def _tell(self, bundle: BlockBundle) -> None:
+        self._head_certificate = bundle.certificate
         self._grown.set()
         self._grown.clear()
         for listener in self._listeners:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.errors import StateMismatch
+from agentworld_core.ledger import assembly as assembly_module
 from agentworld_core.ledger import block as block_module
 from agentworld_core.ledger.assembly import Assembly, assemble_block
 from agentworld_core.ledger.block import reissue_block
@@ -167,3 +168,11 @@ def test_a_block_can_be_reissued_for_a_later_round_without_executing_it(proposer
     validated = check_block(proposer.chain.state, block, batch)
     assert (validated.block, validated.blobs) == (execution.block, execution.blobs)
     assert execution.chain_after(block).block_hash == validated.chain_after(block).block_hash
+
+
+def test_actions_that_exceed_the_size_of_a_proposal_are_not_even_tried(
+    proposer: Proposer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(assembly_module, "PROPOSAL_BYTES", 20 * 1024)
+    assembly = proposer.assemble(proposer.jobs(*[{"ms": 1, "padding": bytes(1000)}] * 30))
+    assert 1 < len(assembly.batch.actions) == proposer.build_ms < 30
