@@ -75,7 +75,8 @@ class HeightVoting:
         self.opened = False
         self.work_pending = False
         self.own = OwnVotes()
-        self._building: Round | None = None
+        self._build_requested = False
+        self._built: BlockBuilt | None = None
         self.verdicts: dict[str, bool] = {}
         self._validating: dict[str, None] = {}
         self._asked_sync = False
@@ -139,11 +140,15 @@ class HeightVoting:
         """The writer or the term of its lease has changed. A higher term starts a higher round."""
         if not self.decided and self.proposers.term > self.round.term:
             self._start_round(Round(self.proposers.term, 0))
+        elif self._built is not None and self._built.made is None:
+            # A leader that is short of CPU can renew its lease too late, and builds nothing in between. Without
+            # another request it would stay silent until the round times out.
+            self._build_requested = False
 
     def on_work(self, pending: bool) -> None:
         """Actions or a directory change are pending, or no longer are."""
-        if pending and not self.work_pending and self._building == self.round:
-            self._building = None
+        if pending and not self.work_pending:
+            self._build_requested = False
         self.work_pending = pending
 
     def on_proposal(self, event: ProposalReceived) -> None:
@@ -175,12 +180,9 @@ class HeightVoting:
             self._effects.append(RecordEvidence(evidence))
 
     def on_built(self, built: BlockBuilt) -> None:
-        """The requested block is ready. It is proposed if the round still needs a proposal."""
-        if built.made is None or built.round != self.round or self.step is not VotingStep.PROPOSE:
-            return
-        if self._building != self.round or self.round in self.own.proposed or not self.may_propose():
-            return
-        self._propose_block(built.made, content_id(encode(built.made[0])), since=None)
+        """Keep the result of a build for this round. The block is proposed as soon as this node may propose."""
+        if built.round == self.round and self._build_requested:
+            self._built = built
 
     def on_validated(self, block_hash: str, valid: bool) -> None:
         """The validity of a block is known."""
@@ -296,8 +298,10 @@ class HeightVoting:
         if self.valid is not None:
             body = self.valid.body
             self._propose_block((body.block, body.batch), self.valid.block_hash, since=self.valid.round)
-        elif self._building != self.round and (self.work_pending or self.proposals.seen):
-            self._building = self.round
+        elif self._built is not None and (made := self._built.made) is not None:
+            self._propose_block(made, content_id(encode(made[0])), since=None)
+        elif not self._build_requested and (self.work_pending or self.proposals.seen):
+            self._build_requested, self._built = True, None
             self._effects.append(BuildBlock(self.height, self.round))
 
     def _prevote(self) -> bool:
@@ -346,7 +350,7 @@ class HeightVoting:
         # restart.
         self.round = round_
         self.step = self.own.step(round_)
-        self._building = None
+        self._build_requested, self._built = False, None
         self.book.prune(round_)
         self.proposals.prune(round_, needed=self._is_needed)
         self.verdicts = {key: good for key, good in self.verdicts.items() if self.proposals.block(key) is not None}

@@ -137,6 +137,38 @@ def test_a_holder_that_has_lost_its_lease_proposes_nothing() -> None:
     assert only(bench.give(LeaseObserved(1, "a")), BuildBlock)
 
 
+def test_a_build_skipped_during_a_lapse_of_the_lease_is_requested_again() -> None:
+    bench = Bench(holder="a", auto=False)
+    bench.give(LeaseObserved(1, None))
+    assert not only(bench.give(BlockBuilt(1, R(1, 0), None)), BuildBlock)
+    assert only(bench.give(LeaseObserved(1, "a")), BuildBlock) == [BuildBlock(1, R(1, 0))]
+
+
+def test_a_block_finished_during_a_lapse_of_the_lease_is_proposed_after_the_renewal() -> None:
+    bench, made = Bench(holder="a", auto=False), make_block("a", R(1, 0))
+    bench.give(LeaseObserved(1, None))
+    assert not only(bench.give(BlockBuilt(1, R(1, 0), made)), PersistProposal)
+    effects = bench.give(LeaseObserved(1, "a"))
+    assert [effect.body.block for effect in only(effects, PersistProposal)] == [made[0]]
+    assert not only(effects, BuildBlock)
+
+
+def test_a_lapse_of_the_lease_does_not_repeat_a_running_build() -> None:
+    bench = Bench(holder="a", auto=False)
+    bench.give(LeaseObserved(1, None))
+    assert not only(bench.give(LeaseObserved(1, "a")), BuildBlock)
+    assert only(bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0)))), PersistProposal)
+
+
+def test_a_block_finished_during_a_lapse_of_the_lease_is_not_proposed_in_the_next_term() -> None:
+    bench = Bench(holder="a", auto=False)
+    bench.give(LeaseObserved(1, None))
+    bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0))))
+    effects = bench.give(LeaseObserved(2, "a"))
+    assert only(effects, BuildBlock) == [BuildBlock(1, R(2, 0))]
+    assert not only(effects, PersistProposal)
+
+
 def test_nobody_but_the_holder_is_listened_to() -> None:
     bench = Bench()
     assert cast(bench.propose(proposal("c", R(1, 0)))) == []
