@@ -71,6 +71,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
             "monotonic_ns": lambda: int(self.time() * 1e9),
             "time": lambda: self.time_ns() / 1e9,
             "time_ns": self.time_ns,
+            # Work takes no virtual time. With the real CPU clock, the speed of this machine would change a seeded run.
+            "process_time_ns": lambda: 0,
         }
         before = {name: getattr(time, name) for name in clocks}
         vars(time).update(clocks)

@@ -149,7 +149,8 @@ def assemble_block(
                 beat_only=beat_only,
                 actions_ms=trial.actions_ms(),
             )
-        # The remaining work has just been done in time. Timing it again could only discard it once more.
+        # The remaining work has just been done in time, so no timeout may interrupt it or blame an action. It is still
+        # cut between two actions after the deadline, because the machine may have become slower since.
         actions, beat_only, is_timed = actions[:count], trial.has_beat and count == 0, False
 
 
@@ -186,7 +187,7 @@ class _Trial:
         self._chain = chain
         self._actions = actions
         self._now_ms: Callable[[], int] = (lambda: 0) if clock is None else clock.wall_ms
-        self._clock = clock if is_timed else None
+        self._clock = clock if is_timed else None  # for the timeouts of the beat and of single actions
         self._sandbox: TimedSandbox | None = None
         self._started_ms = self._actions_started_ms = 0
         self._done_at_target = 1
@@ -233,7 +234,7 @@ class _Trial:
                 raise _Cut(done - 1, overflowed=done > 1)
             if len(self._actions) > 1:
                 raise _Cut(1, overflowed=True)
-        if self._clock is None or done == len(self._actions):
+        if done == len(self._actions):
             return
         elapsed_ms = self.actions_ms()
         if elapsed_ms <= TARGET_MS:

@@ -55,6 +55,11 @@ STEP_DOWN_INTERVAL_MS = 300_000
 """A node steps down at most this often. If all validators are equally slow, a change of leader only costs time."""
 
 
+def is_starved(*, wall_ms: int, cpu_ms: int) -> bool:
+    """Return whether the process was short of CPU during work that took ``wall_ms``."""
+    return wall_ms >= SLOW_BUILD_MS and cpu_ms * 100 < wall_ms * MIN_CPU_PERCENT
+
+
 class SlowLeaderDetector:
     """Decide when a leader should hand over its lease, because another validator may do better.
 
@@ -69,8 +74,7 @@ class SlowLeaderDetector:
 
     def should_step_down(self, now_ms: int, *, wall_ms: int, cpu_ms: int, failures: Sequence[Failure]) -> bool:
         """Record a finished build, and return whether the leader should step down now."""
-        is_starved = wall_ms >= SLOW_BUILD_MS and cpu_ms * 100 < wall_ms * MIN_CPU_PERCENT
-        if not (failures or is_starved):
+        if not (failures or is_starved(wall_ms=wall_ms, cpu_ms=cpu_ms)):
             return False
         slow_at_ms = self._slow_at_ms
         slow_at_ms.append(now_ms)

@@ -51,6 +51,7 @@ from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
 from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor
 from agentworld_node.async_tools import offload, rest
+from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.saved_pool import SavedAction
 from agentworld_node.ledger.ledger import Ledger
@@ -112,6 +113,7 @@ class GatewayRole:
     metrics: Metrics
     verifier: ActionVerifier
     validator: ValidatorRole
+    priority: ExecutionPriority
     stopping: asyncio.Event
     only_observes: bool = False
     actions_per_agent: Callable[[], int] = lambda: 0
@@ -145,6 +147,7 @@ class GatewayRole:
         ``source`` is the address that they come from, which may have only so many waiting. The actions count as those
         of one sender, so they keep their order, and many keys in one request get no more turns than one key.
         """
+        await self.priority.wait_for_starved_executions()
         results: list[SubmitResult] = []
         fresh: list[Waiting] = []
         origin = UNKNOWN
@@ -398,7 +401,9 @@ class GatewayRole:
 
     async def _gossip_forever(self) -> None:
         while True:
-            await self._take_gossip(await self._gossip.take())
+            messages = await self._gossip.take()
+            await self.priority.wait_for_starved_executions()
+            await self._take_gossip(messages)
 
     async def _take_gossip(self, messages: Sequence[tuple[str, bytes]]) -> None:
         payloads = [payload for _, payload in messages]

@@ -12,6 +12,7 @@ from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.consensus.executor import WaitingDirectory
 from agentworld_node.consensus.membership import MembershipRole
+from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
@@ -62,6 +63,7 @@ class Rig:
         self.waiting_directory = WaitingDirectory(self.ledger, self.keyring)
         self.verifier = ActionVerifier(chain.genesis.world_id, workers=1)
         self.validator = IdleValidator()
+        self.priority = ExecutionPriority()
         self.stopping = asyncio.Event()
         self._peers: list[MemoryNetwork] = []
 
@@ -83,6 +85,7 @@ class Rig:
             metrics=self.metrics,
             verifier=self.verifier,
             validator=self.validator,
+            priority=self.priority,
             stopping=self.stopping,
         )
         role.start(self.tasks)

@@ -102,6 +102,20 @@ def test_a_cheap_action_is_not_blamed_on_a_starved_machine(proposer: Proposer) -
     assert (assembly.batch.actions, assembly.failures) == (jobs[:1], ())
 
 
+def test_a_repeated_trial_is_cut_again_if_the_machine_has_become_slower(proposer: Proposer) -> None:
+    sandbox, call = proposer.sandbox, proposer.sandbox.call
+
+    def starve_after_the_target(module_call: Any) -> Any:
+        sandbox.slowdown = 1 if sandbox.wall_ms < TARGET_MS else 25
+        return call(module_call)
+
+    sandbox.call = starve_after_the_target
+    jobs = proposer.jobs(*[{"ms": 4}] * 500)
+    assembly = proposer.assemble(jobs)
+    assert (assembly.batch.actions, assembly.failures) == (jobs[: TARGET_MS // (4 * 25)], ())
+    assert proposer.build_ms <= 3 * DEADLINE_MS
+
+
 def test_an_error_after_the_last_action_is_traced_to_its_cause(
     proposer: Proposer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

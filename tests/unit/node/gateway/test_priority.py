@@ -1,0 +1,53 @@
+"""New actions wait for a block execution that is starved of CPU, and for no other."""
+
+import asyncio
+
+import pytest
+
+from agentworld_core.ledger.deadline import Clock
+from agentworld_node.consensus import priority
+from agentworld_node.consensus.priority import ExecutionPriority
+from tests.unit.core.world.agents import register
+from tests.unit.node.gateway.test_gateway import send
+from tests.unit.node.rig import rig
+from tests.unit.node.running import PATIENCE, eventually
+
+
+class ManualClock:
+    def __init__(self):
+        self.wall_ms = self.cpu_ms = 0
+        self.priority = ExecutionPriority(Clock(wall_ms=lambda: self.wall_ms, cpu_ms=lambda: self.cpu_ms))
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    monkeypatch.setattr(priority, "MAX_WAIT_SECONDS", 10 * PATIENCE)
+    return ManualClock()
+
+
+async def test_submitted_and_gossiped_actions_wait_for_a_starved_execution(tmp_path, clock):
+    async with rig(tmp_path) as node:
+        node.priority = clock.priority
+        gateway, peer = node.gateway(), await node.peer("peer-gateway")
+        with clock.priority.executing():
+            clock.wall_ms, clock.cpu_ms = 1000, 40
+            submitted = asyncio.create_task(gateway.submit([register("ada")]))
+            await send(peer, register("bob"))
+            await asyncio.sleep(0.2)
+            assert len(node.mempool) == 0
+        await submitted
+        await eventually(lambda: len(node.mempool) == 2)
+
+
+@pytest.mark.parametrize(("wall_ms", "cpu_ms"), [(2000, 1900), (100, 4)], ids=["expensive", "short"])
+async def test_nothing_waits_for_other_executions(clock, wall_ms, cpu_ms):
+    with clock.priority.executing():
+        clock.wall_ms, clock.cpu_ms = wall_ms, cpu_ms
+        await asyncio.wait_for(clock.priority.wait_for_starved_executions(), PATIENCE)
+
+
+async def test_the_wait_ends_although_the_execution_continues(clock, monkeypatch):
+    monkeypatch.setattr(priority, "MAX_WAIT_SECONDS", 0.01)
+    with clock.priority.executing():
+        clock.wall_ms = 1000
+        await asyncio.wait_for(clock.priority.wait_for_starved_executions(), PATIENCE)
