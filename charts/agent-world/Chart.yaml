@@ -2,8 +2,8 @@ apiVersion: v2
 name: agent-world
 description: The operator that runs deterministic, replayable worlds for agents from World, Validator and MembershipKey resources
 type: application
-version: 0.1.0
-appVersion: "0.1.0"
+version: 0.2.0
+appVersion: "0.2.0"
 kubeVersion: ">=1.29.0-0"
 keywords: [agents, worlds, consensus, replay, operator]
 annotations:

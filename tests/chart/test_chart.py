@@ -82,7 +82,7 @@ def environment(manifest: dict[str, Any]) -> dict[str, Any]:
 def test_the_operator_is_told_where_it_is_and_what_to_run() -> None:
     told = environment(only(render(), "Deployment"))
     assert told["POD_NAMESPACE"] == {"fieldRef": {"fieldPath": "metadata.namespace"}}
-    assert told["NODE_IMAGE"] == "agent-world/node:0.1.0"
+    assert told["NODE_IMAGE"] == "agent-world/node:" + read(CHART / "Chart.yaml")["appVersion"]
     assert told["NODE_IMAGE_PULL_POLICY"] == "IfNotPresent"
     assert told["WATCH_NAMESPACES"] == ""
     assert environment(only(render("namespaced"), "Deployment"))["WATCH_NAMESPACES"] == "agents,staging"

@@ -1,0 +1,46 @@
+"""Check that the version and the project's conventional files agree with the rest of the repository."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).parents[2]
+
+
+def read(name: str | Path) -> str:
+    return (ROOT / name).read_text(encoding="utf-8")
+
+
+VERSION = tomllib.loads(read("pyproject.toml"))["project"]["version"]
+
+
+def test_all_packages_have_the_same_version() -> None:
+    """hack/release tags the images with the Python package's version, and the chart pulls them by its appVersion."""
+    chart = yaml.safe_load(read("charts/agent-world/Chart.yaml"))
+    crate = tomllib.loads(read("native/Cargo.toml"))["package"]
+    locked_crates = {package["name"]: package for package in tomllib.loads(read("native/Cargo.lock"))["package"]}
+    versions = {
+        "native/pyproject.toml": tomllib.loads(read("native/pyproject.toml"))["project"]["version"],
+        "native/Cargo.toml": crate["version"],
+        "native/Cargo.lock": locked_crates[crate["name"]]["version"],
+        "Chart.yaml version": chart["version"],
+        "Chart.yaml appVersion": chart["appVersion"],
+        "clients/typescript/package.json": json.loads(read("clients/typescript/package.json"))["version"],
+    }
+    assert versions == dict.fromkeys(versions, VERSION)
+
+
+def test_the_manual_builds_the_image_tag_that_the_chart_pulls() -> None:
+    pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]
+    tags = {
+        (str(page.relative_to(ROOT)), tag)
+        for page in pages
+        for tag in re.findall(r"agent-world/[\w${}]+:(\d+\.\d+\.\d+)", read(page))
+    }
+    assert tags, "no page shows how to build the images"
+    assert {(page, tag) for page, tag in tags if tag != VERSION} == set()
