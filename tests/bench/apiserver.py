@@ -10,8 +10,8 @@ from typing import Self
 import pykube
 
 from agentworld_node.lease.kubernetes import KubernetesLeases, KubernetesLeaseStore
-from tests.bench.etcd_peer import Etcd, EtcdMissing
-from tests.chart.api_server import api_server_over, programs
+from tests.bench.etcd_peer import Etcd, EtcdMissing, built_toolset
+from tests.chart.api_server import api_server_over
 
 NAMESPACE = "default"
 _LEASES = f"/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases"
@@ -23,16 +23,15 @@ class LeaseServer:
     def __init__(self, folder: Path, etcd: Etcd):
         self._folder = folder / f"apiserver-{len(etcd.ports)}"
         self._etcd = [f"http://127.0.0.1:{port}" for port in etcd.ports]
-        binaries = programs()
-        if binaries is None:
+        self._toolset = built_toolset()
+        if self._toolset.missing:
             raise EtcdMissing("there is no kube-apiserver: `make cluster-build` builds one")
-        self._binaries = binaries
         self._running = ExitStack()
         self.kubeconfig = self._folder / "kubeconfig"
 
     def __enter__(self) -> Self:
         self._folder.mkdir()
-        self._api = self._running.enter_context(api_server_over(self._etcd, self._binaries, self._folder))
+        self._api = self._running.enter_context(api_server_over(self._etcd, self._toolset, self._folder))
         certificate = self._folder / "certificates" / "apiserver.crt"
         self.kubeconfig.write_text(json.dumps(self._api.kubeconfig(certificate, namespace=NAMESPACE)))
         return self

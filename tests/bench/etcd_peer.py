@@ -7,11 +7,14 @@ import http.client
 import json
 import shutil
 import subprocess
+import sys
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from tests.bench.processes import end_all, free_ports, wait_for
-from tests.chart.api_server import programs
+
+if TYPE_CHECKING:
+    from localcluster.kubernetes_tools import Toolset
 
 
 class EtcdMissing(Exception):
@@ -124,9 +127,22 @@ def _coded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
+def built_toolset() -> Toolset:
+    """Return the programs of the local cluster's Go build, which the published figures were measured with."""
+    # Benchmarks run without pytest, which otherwise puts this directory on the path.
+    sys.path.insert(0, str(Path(__file__).parents[2] / "hack" / "cluster"))
+    try:
+        from localcluster.kubernetes_tools import find_built
+    finally:
+        sys.path.pop(0)
+    return find_built()
+
+
 def _find() -> str:
     """Returns the path of etcd: installed, or built for the local cluster."""
-    installed, built = shutil.which("etcd"), programs()
-    if installed is None and built is None:
+    if installed := shutil.which("etcd"):
+        return installed
+    built = built_toolset()
+    if "etcd" in built.missing:
         raise EtcdMissing("etcd is not installed, and `make cluster-build` has not built it")
-    return installed or f"{built}/etcd"
+    return built.path("etcd")

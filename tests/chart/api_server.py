@@ -7,38 +7,28 @@ import json
 import secrets
 import ssl
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from agentworld_node.local.processes import free_port
-from tests.chart.crd import FILES, ROOT, crd
+from tests.chart.crd import FILES, crd
+
+if TYPE_CHECKING:
+    from localcluster.kubernetes_tools import Toolset
 
 PATIENCE_SECONDS = 300
 PAUSE = 0.05  # between two looks
 JSON = "application/json"
 GROUP = "/apis/agentworld.dev/v1alpha1"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-
-
-def programs() -> Path | None:
-    """The folder with etcd and kube-apiserver as `hack/cluster/cluster build` makes them; None when it has not."""
-    sys.path.insert(0, str(ROOT / "hack" / "cluster"))
-    try:
-        from localcluster.binaries import located
-        from localcluster.settings import DEFAULT_NAME, folders
-    finally:
-        sys.path.pop(0)
-    binaries = located(folders(DEFAULT_NAME).cache)
-    return binaries.bin if binaries.built else None
 
 
 @dataclass(frozen=True)
@@ -103,37 +93,40 @@ def _object(text: bytes) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def _running(command: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output, cwd=log.parent) as process:
+def running(
+    command: list[str], log: Path, environment: dict[str, str] | None = None
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a process until the block ends, with its output in a log file."""
+    with (
+        log.open("wb") as output,
+        subprocess.Popen(command, env=environment, stdout=output, stderr=output, cwd=log.parent) as process,
+    ):
         try:
             yield process
         finally:
-            process.terminate()
-            try:
-                process.wait(10)
-            except subprocess.TimeoutExpired:
-                process.kill()
+            # Nothing is kept, and a graceful shutdown of kube-apiserver would wait for open watches.
+            process.kill()
 
 
 @contextlib.contextmanager
-def api_server(bin_folder: Path, home: Path, *options: str) -> Iterator[ApiServer]:
+def api_server(toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServer]:
     """Runs an API server as long as the block; raises with the end of its log when it does not come up.
 
     Of an option that is given twice the last one counts.
     """
     etcd_url, peer_url = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
     storage = [
-        f"{bin_folder}/etcd", "--name=e", f"--data-dir={home / 'etcd'}", "--unsafe-no-fsync", "--log-level=error",
+        toolset.path("etcd"), "--name=e", f"--data-dir={home / 'etcd'}", "--unsafe-no-fsync", "--log-level=error",
         f"--listen-client-urls={etcd_url}", f"--advertise-client-urls={etcd_url}",
         f"--listen-peer-urls={peer_url}", f"--initial-advertise-peer-urls={peer_url}",
         f"--initial-cluster=e={peer_url}",
     ]  # fmt: skip
-    with _running(storage, home / "etcd.log"), api_server_over([etcd_url], bin_folder, home, *options) as api:
+    with running(storage, home / "etcd.log"), api_server_over([etcd_url], toolset, home, *options) as api:
         yield api
 
 
 @contextlib.contextmanager
-def api_server_over(etcd_urls: Sequence[str], bin_folder: Path, home: Path, *options: str) -> Iterator[ApiServer]:
+def api_server_over(etcd_urls: Sequence[str], toolset: Toolset, home: Path, *options: str) -> Iterator[ApiServer]:
     """Runs an API server that keeps its objects in an etcd that is there; raises as ``api_server`` does."""
     port, token = free_port(), secrets.token_hex(16)
     (home / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
@@ -144,7 +137,7 @@ def api_server_over(etcd_urls: Sequence[str], bin_folder: Path, home: Path, *opt
         )
     )
     server = [
-        f"{bin_folder}/kube-apiserver", f"--etcd-servers={','.join(etcd_urls)}", "--bind-address=127.0.0.1",
+        toolset.path("kube-apiserver"), f"--etcd-servers={','.join(etcd_urls)}", "--bind-address=127.0.0.1",
         f"--secure-port={port}", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
         f"--cert-dir={home / 'certificates'}", f"--token-auth-file={home / 'tokens.csv'}", "--authorization-mode=RBAC",
         "--service-account-issuer=https://tests", f"--service-account-key-file={key}",
@@ -152,7 +145,7 @@ def api_server_over(etcd_urls: Sequence[str], bin_folder: Path, home: Path, *opt
         "--disable-admission-plugins=ServiceAccount", *options,
     ]  # fmt: skip
     log = home / "kube-apiserver.log"
-    with _running(server, log) as process:
+    with running(server, log) as process:
         api = ApiServer(f"https://127.0.0.1:{port}", token)
         _wait_until_ready(api, process, log)
         yield api

@@ -1,4 +1,4 @@
-"""A real API server for the tests of this folder, started once when the first of them asks for it."""
+"""Helm and a real API server for the tests of this directory, in each available version."""
 
 from __future__ import annotations
 
@@ -6,14 +6,31 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.chart.api_server import ApiServer, api_server, install_definitions, programs
+from localcluster.kubernetes_tools import Toolset
+from tests.chart.api_server import ApiServer, api_server, install_definitions
+from tests.chart.helm import Helm, Render
+from tests.chart.toolsets import require, toolset_parameters
 
 
-@pytest.fixture(scope="session")
-def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
-    binaries = programs()
-    if binaries is None:
-        pytest.skip("no kube-apiserver here: `hack/cluster/cluster build` makes one")
-    with api_server(binaries, tmp_path_factory.mktemp("api-server")) as server:
+@pytest.fixture(scope="module", params=toolset_parameters())
+def toolset(request: pytest.FixtureRequest) -> Toolset:
+    return request.param
+
+
+@pytest.fixture
+def helm(toolset: Toolset) -> Helm:
+    return Helm(require(toolset, "helm").path("helm"))
+
+
+@pytest.fixture
+def render(helm: Helm) -> Render:
+    return helm.render
+
+
+@pytest.fixture(scope="module")
+def api(toolset: Toolset, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
+    """An API server with our CRDs. It stops with the module, because even an idle one uses CPU."""
+    require(toolset, "kube-apiserver", "etcd")
+    with api_server(toolset, tmp_path_factory.mktemp("api-server")) as server:
         install_definitions(server)
         yield server

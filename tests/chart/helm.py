@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from tests.chart.crd import ROOT
@@ -20,46 +20,48 @@ NAME = f"{RELEASE}-agent-world"
 # Name of a values file in ci/ without its suffix; empty for the chart's own values.
 VALUES = ["", *sorted(path.name.removesuffix("-values.yaml") for path in (CHART / "ci").glob("*-values.yaml"))]
 FOREIGN = "monitoring.coreos.com/v1"  # the API of the Prometheus operator, whose definitions are not here
+TIMEOUT_SECONDS = 300
 
 Manifest = dict[str, Any]
+Render = Callable[..., list[Manifest]]
+
+
+@dataclass(frozen=True)
+class Helm:
+    """A helm executable."""
+
+    path: str
+
+    def run(self, *words: str, kubeconfig: Path | None = None) -> subprocess.CompletedProcess[str]:
+        """Run helm and return its result, also if it fails. It never sees the developer's cluster or settings."""
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("HELM_")}
+        environment["KUBECONFIG"] = str(kubeconfig or os.devnull)
+        if kubeconfig is not None:
+            environment["KUBECACHEDIR"] = str(kubeconfig.parent / "helm-cache")
+        return subprocess.run(
+            [self.path, *words], env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+        )
+
+    def render(self, values: str = "", *settings: str, serves: str = "v1") -> list[Manifest]:
+        """Return every object of the chart, hooks and CRDs included. ``serves`` is one more API of the cluster."""
+        return _template(self, "--namespace", NAMESPACE, "--api-versions", serves, *arguments(values, *settings))
+
+    def refusal(self, *settings: str) -> str:
+        """Return helm's error for these settings, or an empty string if it accepts them."""
+        result = self.run("template", RELEASE, str(CHART), *arguments("", *settings))
+        return result.stderr if result.returncode else ""
 
 
 @cache
-def program() -> list[str]:
-    """The helm to use: the one that HELM names, that of the local cluster, or that of the PATH; fails without any."""
-    if named := os.environ.get("HELM"):
-        return [named]
-    ours = [str(ROOT / "hack" / "cluster" / "cluster"), "helm"]
-    if subprocess.run([*ours, "version"], capture_output=True, check=False).returncode == 0:
-        return ours
-    if found := shutil.which("helm"):
-        return [found]
-    pytest.fail("no helm here: run `hack/cluster/cluster build`, or name one with HELM=/path/to/helm", pytrace=False)
-
-
-def helm(*words: str) -> subprocess.CompletedProcess[str]:
-    """Runs helm and returns what it said, whether it succeeded or not."""
-    return subprocess.run([*program(), *words], capture_output=True, text=True, check=False)
+def _template(helm: Helm, *options: str) -> list[Manifest]:
+    result = helm.run("template", RELEASE, str(CHART), *options)
+    assert result.returncode == 0, result.stderr
+    return [document for document in yaml.load_all(result.stdout, Loader=_Loader) if document]
 
 
 def arguments(values: str, *settings: str) -> list[str]:
     chosen = ["--values", str(CHART / "ci" / f"{values}-values.yaml")] if values else []
     return [*chosen, *(word for setting in settings for word in ("--set", setting))]
-
-
-@cache
-def render(values: str = "", *settings: str, serves: str = "v1") -> list[Manifest]:
-    """Returns every object of the chart, hooks and CRDs included; ``serves`` is one more API that the cluster has."""
-    where = ["--namespace", NAMESPACE, "--api-versions", serves]
-    result = helm("template", RELEASE, str(CHART), *where, *arguments(values, *settings))
-    assert result.returncode == 0, result.stderr
-    return [document for document in yaml.load_all(result.stdout, Loader=_Loader) if document]
-
-
-def refusal(*settings: str) -> str:
-    """Returns why helm refuses to render with these settings; empty when it does not."""
-    result = helm("template", RELEASE, str(CHART), *arguments("", *settings))
-    return result.stderr if result.returncode else ""
 
 
 def only(objects: list[Manifest], kind: str, name: str = "") -> Manifest:

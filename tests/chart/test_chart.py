@@ -12,46 +12,34 @@ import pytest
 
 from agentworld_operator.settings import Settings, settings_from
 from tests.chart.crd import FILES, ROOT, crd
-from tests.chart.helm import (
-    CHART,
-    FOREIGN,
-    NAMESPACE,
-    VALUES,
-    arguments,
-    helm,
-    of_kind,
-    only,
-    read,
-    refusal,
-    render,
-)
+from tests.chart.helm import CHART, FOREIGN, NAMESPACE, VALUES, Helm, Render, arguments, of_kind, only, read
 
 OLDEST = "1.29.0"  # kubeVersion of Chart.yaml
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_lint_is_strict_and_clean(values: str) -> None:
-    result = helm("lint", "--strict", str(CHART), *arguments(values))
+def test_lint_is_strict_and_clean(helm: Helm, values: str) -> None:
+    result = helm.run("lint", "--strict", str(CHART), *arguments(values))
     assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("values", VALUES)
 @pytest.mark.parametrize("version", [OLDEST, "1.37.0"])
-def test_every_object_is_what_kubernetes_expects(values: str, version: str) -> None:
+def test_every_object_is_what_kubernetes_expects(render: Render, values: str, version: str) -> None:
     for manifest in render(values):
         if manifest["apiVersion"] != FOREIGN:
             kubernetes_validate.validate(manifest, version, strict=True)
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_objects_carry_the_standard_labels(values: str) -> None:
+def test_objects_carry_the_standard_labels(render: Render, values: str) -> None:
     for manifest in render(values):
         labels = manifest["metadata"]["labels"]
         assert {"app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by"} <= set(labels)
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_no_two_objects_share_a_name(values: str) -> None:
+def test_no_two_objects_share_a_name(render: Render, values: str) -> None:
     names = [(m["kind"], m["metadata"].get("namespace"), m["metadata"]["name"]) for m in render(values)]
     assert len(names) == len(set(names))
 
@@ -60,12 +48,12 @@ def test_the_kubernetes_version_is_the_tested_one() -> None:
     assert read(CHART / "Chart.yaml")["kubeVersion"] == f">={OLDEST}-0"
 
 
-def test_crds_are_the_same_as_in_the_repository() -> None:
+def test_crds_are_the_same_as_in_the_repository(render: Render) -> None:
     rendered = {m["metadata"]["name"]: m["spec"] for m in of_kind(render(), "CustomResourceDefinition")}
     assert rendered == {crd(kind)["metadata"]["name"]: crd(kind)["spec"] for kind in FILES}
 
 
-def test_crds_are_kept_unless_told_otherwise() -> None:
+def test_crds_are_kept_unless_told_otherwise(render: Render) -> None:
     policy = "helm.sh/resource-policy"
     for manifest in of_kind(render(), "CustomResourceDefinition"):
         assert manifest["metadata"]["annotations"] == {policy: "keep"}
@@ -79,7 +67,7 @@ def environment(manifest: dict[str, Any]) -> dict[str, Any]:
     return {entry["name"]: entry.get("value", entry.get("valueFrom")) for entry in container["env"]}
 
 
-def test_the_operator_is_told_where_it_is_and_what_to_run() -> None:
+def test_the_operator_is_told_where_it_is_and_what_to_run(render: Render) -> None:
     told = environment(only(render(), "Deployment"))
     assert told["POD_NAMESPACE"] == {"fieldRef": {"fieldPath": "metadata.namespace"}}
     assert told["NODE_IMAGE"] == "agent-world/node:" + read(CHART / "Chart.yaml")["appVersion"]
@@ -88,14 +76,14 @@ def test_the_operator_is_told_where_it_is_and_what_to_run() -> None:
     assert environment(only(render("namespaced"), "Deployment"))["WATCH_NAMESPACES"] == "agents,staging"
 
 
-def test_what_the_user_sets_in_the_environment_replaces_what_the_chart_does() -> None:
+def test_what_the_user_sets_in_the_environment_replaces_what_the_chart_does(render: Render) -> None:
     container = only(render("full"), "Deployment")["spec"]["template"]["spec"]["containers"][0]
     names = [entry["name"] for entry in container["env"]]
     assert len(names) == len(set(names)), "server-side apply refuses a name that is there twice"
     assert {"name": "LOG_LEVEL", "value": "warning"} in container["env"]
 
 
-def test_the_operator_knows_the_ports_and_readers_for_the_policies_of_nodes() -> None:
+def test_the_operator_knows_the_ports_and_readers_for_the_policies_of_nodes(render: Render) -> None:
     told = environment(only(render("full"), "Deployment"))
     options = settings_from({name: value for name, value in told.items() if isinstance(value, str)})
     assert options.api_server_ports == (6443,)
@@ -106,20 +94,22 @@ def test_the_operator_knows_the_ports_and_readers_for_the_policies_of_nodes() ->
     )
 
 
-def test_images_by_registry_tag_and_digest() -> None:
+def test_images_by_registry_tag_and_digest(render: Render) -> None:
     deployment = only(render("full"), "Deployment")
     image = deployment["spec"]["template"]["spec"]["containers"][0]["image"]
     assert image == "registry.example/agent-world/operator:1.2.3"
     assert environment(deployment)["NODE_IMAGE"] == f"mirror.example/agent-world/node@sha256:{'0' * 64}"
 
 
-def test_the_next_operator_is_ready_before_the_old_one_ends() -> None:
+def test_the_next_operator_is_ready_before_the_old_one_ends(render: Render) -> None:
     spec = only(render(), "Deployment")["spec"]
     assert (spec["replicas"], spec["strategy"]["type"]) == (1, "RollingUpdate")
     assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
 
 
-def test_several_operators_are_spread_and_drained_one_at_a_time_and_a_single_one_holds_up_no_drain() -> None:
+def test_several_operators_are_spread_and_drained_one_at_a_time_and_a_single_one_holds_up_no_drain(
+    render: Render,
+) -> None:
     assert of_kind(render(), "PodDisruptionBudget") == []
     objects = render("full")
     deployment, budget = only(objects, "Deployment")["spec"], only(objects, "PodDisruptionBudget")["spec"]
@@ -130,7 +120,7 @@ def test_several_operators_are_spread_and_drained_one_at_a_time_and_a_single_one
     assert not budget["selector"]["matchLabels"].items() <= only(objects, "Pod")["metadata"]["labels"].items()
 
 
-def test_the_operator_leaves_a_dead_machine_soon_unless_the_user_says_otherwise() -> None:
+def test_the_operator_leaves_a_dead_machine_soon_unless_the_user_says_otherwise(render: Render) -> None:
     def stays(*settings: str) -> dict[str, int | None]:
         found = only(render("", *settings), "Deployment")["spec"]["template"]["spec"]["tolerations"]
         return {item.get("key", ""): item.get("tolerationSeconds") for item in found}
@@ -142,7 +132,7 @@ def test_the_operator_leaves_a_dead_machine_soon_unless_the_user_says_otherwise(
     assert stays(f"{own}.operator=Exists") == {"": None}
 
 
-def test_pods_stay_out_of_a_service_mesh_unless_the_user_says_otherwise() -> None:
+def test_pods_stay_out_of_a_service_mesh_unless_the_user_says_otherwise(render: Render) -> None:
     def made(*settings: str) -> list[dict[str, Any]]:
         objects = render("", *settings)
         return [only(objects, "Deployment")["spec"]["template"]["metadata"], only(objects, "Pod")["metadata"]]
@@ -159,20 +149,20 @@ def test_pods_stay_out_of_a_service_mesh_unless_the_user_says_otherwise() -> Non
             assert meta["annotations"]["linkerd.io/inject"] == "enabled"
 
 
-def test_selectors_hold_only_what_never_changes() -> None:
+def test_selectors_hold_only_what_never_changes(render: Render) -> None:
     spec = only(render("full"), "Deployment")["spec"]
     selector = {"app.kubernetes.io/name": "worlds", "app.kubernetes.io/instance": "r"}
     assert spec["selector"]["matchLabels"] == selector
     assert selector.items() <= spec["template"]["metadata"]["labels"].items()
 
 
-def test_a_new_chart_version_alone_does_not_restart_the_operator() -> None:
+def test_a_new_chart_version_alone_does_not_restart_the_operator(render: Render) -> None:
     template = json.dumps(only(render(), "Deployment")["spec"]["template"])
     assert "helm.sh/chart" not in template
     assert "app.kubernetes.io/version" not in template
 
 
-def test_probes_and_metrics_meet_at_one_port() -> None:
+def test_probes_and_metrics_meet_at_one_port(render: Render) -> None:
     container = only(render(), "Deployment")["spec"]["template"]["spec"]["containers"][0]
     assert [(port["name"], port["containerPort"]) for port in container["ports"]] == [("probes", 8080)]
     paths = {name: container[name]["httpGet"] for name in ("startupProbe", "livenessProbe", "readinessProbe")}
@@ -184,13 +174,13 @@ def test_probes_and_metrics_meet_at_one_port() -> None:
     assert only(render(), "Service")["spec"]["ports"][0]["targetPort"] == "probes"
 
 
-def test_the_service_selects_the_operator_and_not_its_check() -> None:
+def test_the_service_selects_the_operator_and_not_its_check(render: Render) -> None:
     selector = only(render(), "Service")["spec"]["selector"].items()
     assert selector <= only(render(), "Deployment")["spec"]["template"]["metadata"]["labels"].items()
     assert not selector <= only(render(), "Pod")["metadata"]["labels"].items()
 
 
-def test_the_helm_test_runs_the_operators_check() -> None:
+def test_the_helm_test_runs_the_operators_check(render: Render) -> None:
     pod = only(render(), "Pod")
     deployment = only(render(), "Deployment")
     assert pod["metadata"]["annotations"]["helm.sh/hook"] == "test"
@@ -199,8 +189,10 @@ def test_the_helm_test_runs_the_operators_check() -> None:
     assert pod["spec"]["serviceAccountName"] == deployment["spec"]["template"]["spec"]["serviceAccountName"]
 
 
-def test_notes_name_the_next_two_commands() -> None:
-    notes = helm("install", "r", str(CHART), "--dry-run=client", "--namespace", NAMESPACE).stdout.partition("NOTES:")[2]
+def test_notes_name_the_next_two_commands(helm: Helm) -> None:
+    notes = helm.run("install", "r", str(CHART), "--dry-run=client", "--namespace", NAMESPACE).stdout.partition(
+        "NOTES:"
+    )[2]
     assert "kubectl apply -f -" in notes
     assert "kubectl get aw --watch" in notes
     for line in (ROOT / "examples" / "kubernetes" / "world.yaml").read_text(encoding="utf-8").splitlines():
@@ -223,8 +215,8 @@ def test_notes_name_the_next_two_commands() -> None:
         ("networkPolicy.apiServerPorts={0}", "apiServerPorts"),
     ],
 )
-def test_the_schema_refuses_what_it_does_not_know(setting: str, says: str) -> None:
-    assert says in refusal(setting)
+def test_the_schema_refuses_what_it_does_not_know(helm: Helm, setting: str, says: str) -> None:
+    assert says in helm.refusal(setting)
 
 
 def test_the_schema_of_values_is_a_schema() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.chart.api_server import ApiServer, wait_until
-from tests.chart.helm import FOREIGN, NAME, NAMESPACE, VALUES, of_kind, only, pods, render
+from tests.chart.helm import FOREIGN, NAME, NAMESPACE, VALUES, Render, of_kind, only, pods
 
 ACCOUNT = f"system:serviceaccount:{NAMESPACE}:{NAME}"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
@@ -45,7 +45,7 @@ def cluster(api: ApiServer) -> ApiServer:
 
 
 @pytest.fixture
-def rights(cluster: ApiServer, request: pytest.FixtureRequest) -> Iterator[ApiServer]:
+def rights(render: Render, cluster: ApiServer, request: pytest.FixtureRequest) -> Iterator[ApiServer]:
     """The roles and bindings of a values file are in force, by which the server goes a moment after it took them."""
     objects = of_kind(render(request.param), "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding")
     bindings = of_kind(objects, "ClusterRoleBinding", "RoleBinding")
@@ -67,7 +67,7 @@ def rights(cluster: ApiServer, request: pytest.FixtureRequest) -> Iterator[ApiSe
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_every_object_is_taken(cluster: ApiServer, values: str) -> None:
+def test_every_object_is_taken(render: Render, cluster: ApiServer, values: str) -> None:
     for manifest in render(values):
         if manifest["apiVersion"] == FOREIGN:
             continue
@@ -81,7 +81,7 @@ def test_every_object_is_taken(cluster: ApiServer, values: str) -> None:
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_pods_are_admitted_where_only_restricted_ones_are(cluster: ApiServer, values: str) -> None:
+def test_pods_are_admitted_where_only_restricted_ones_are(render: Render, cluster: ApiServer, values: str) -> None:
     for name, spec in pods(render(values)).items():
         # The class is the cluster's own business and does not exist here.
         bare = {key: value for key, value in copy.deepcopy(spec).items() if key != "priorityClassName"}
@@ -90,7 +90,7 @@ def test_pods_are_admitted_where_only_restricted_ones_are(cluster: ApiServer, va
         assert answer.code == 201, answer.message
 
 
-def test_other_pods_are_not_admitted_there(cluster: ApiServer) -> None:
+def test_other_pods_are_not_admitted_there(render: Render, cluster: ApiServer) -> None:
     """Shows that the test above can fail."""
     spec = copy.deepcopy(pods(render())[NAME])
     spec["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = True
@@ -179,7 +179,7 @@ def test_the_operator_can_bind_the_role_of_a_node(rights: ApiServer) -> None:
         rights.call("DELETE", place(made))
 
 
-def test_each_role_of_the_chart_is_bound_or_aggregated() -> None:
+def test_each_role_of_the_chart_is_bound_or_aggregated(render: Render) -> None:
     objects = render()
     bound = {binding["roleRef"]["name"] for binding in of_kind(objects, "ClusterRoleBinding")}
     aggregated = {f"{NAME}-{word}" for word in ("view", "edit", "admin")}

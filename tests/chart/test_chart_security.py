@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.chart.crd import FILES, crd
-from tests.chart.helm import NAME, NAMESPACE, VALUES, of_kind, only, pods, render
+from tests.chart.helm import NAME, NAMESPACE, VALUES, Render, of_kind, only, pods
 
 RESTRICTED_VOLUMES = {
     "configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret",
@@ -16,21 +16,21 @@ HOST_FIELDS = {"hostNetwork", "hostPID", "hostIPC", "hostUsers"}
 ROLES = ("Role", "ClusterRole")
 
 
-def each_pod() -> list[tuple[str, dict[str, Any]]]:
+def each_pod(render: Render) -> list[tuple[str, dict[str, Any]]]:
     return [(f"{values or 'default'} {name}", spec) for values in VALUES for name, spec in pods(render(values)).items()]
 
 
-def each_container() -> list[tuple[str, dict[str, Any], dict[str, Any]]]:
+def each_container(render: Render) -> list[tuple[str, dict[str, Any], dict[str, Any]]]:
     return [
         (where, spec, container)
-        for where, spec in each_pod()
+        for where, spec in each_pod(render)
         for kind in ("initContainers", "containers", "ephemeralContainers")
         for container in spec.get(kind, [])
     ]
 
 
-def test_pods_are_restricted() -> None:
-    for where, spec in each_pod():
+def test_pods_are_restricted(render: Render) -> None:
+    for where, spec in each_pod(render):
         assert not HOST_FIELDS & set(spec), where
         assert spec["securityContext"]["runAsNonRoot"] is True, where
         assert spec["securityContext"]["runAsUser"] >= 10_000, where
@@ -40,9 +40,9 @@ def test_pods_are_restricted() -> None:
             assert set(volume) - {"name"} <= RESTRICTED_VOLUMES, where
 
 
-def test_containers_are_restricted() -> None:
-    assert each_container()
-    for where, _, container in each_container():
+def test_containers_are_restricted(render: Render) -> None:
+    assert each_container(render)
+    for where, _, container in each_container(render):
         context = container["securityContext"]
         assert context["allowPrivilegeEscalation"] is False, where
         assert context["privileged"] is False, where
@@ -53,7 +53,7 @@ def test_containers_are_restricted() -> None:
         assert all("hostPort" not in port for port in container.get("ports", [])), where
 
 
-def test_openshift_chooses_the_users() -> None:
+def test_openshift_chooses_the_users(render: Render) -> None:
     objects = render(serves="security.openshift.io/v1")
     for where, spec in pods(objects).items():
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(spec["securityContext"]), where
@@ -62,29 +62,29 @@ def test_openshift_chooses_the_users() -> None:
             assert {"name": "NODE_USER_ID", "value": "any"} in container["env"], where
 
 
-def test_containers_have_requests_and_limits() -> None:
-    for where, _, container in each_container():
+def test_containers_have_requests_and_limits(render: Render) -> None:
+    for where, _, container in each_container(render):
         for side in ("requests", "limits"):
             assert set(container["resources"][side]) >= {"cpu", "memory"}, where
 
 
-def test_what_is_writable_has_a_size() -> None:
-    for where, spec in each_pod():
+def test_what_is_writable_has_a_size(render: Render) -> None:
+    for where, spec in each_pod(render):
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         assert all("sizeLimit" in volume["emptyDir"] for volume in volumes.values() if "emptyDir" in volume), where
         for mount in spec["containers"][0]["volumeMounts"]:
             assert mount.get("readOnly") or "emptyDir" in volumes[mount["name"]], where
 
 
-def test_the_operator_is_probed() -> None:
+def test_the_operator_is_probed(render: Render) -> None:
     for values in VALUES:
         container = next(iter(of_kind(render(values), "Deployment")))["spec"]["template"]["spec"]["containers"][0]
         assert {"startupProbe", "livenessProbe", "readinessProbe"} <= set(container)
 
 
-def test_a_token_is_mounted_only_by_name() -> None:
+def test_a_token_is_mounted_only_by_name(render: Render) -> None:
     assert only(render(), "ServiceAccount")["automountServiceAccountToken"] is False
-    for where, spec in each_pod():
+    for where, spec in each_pod(render):
         assert spec["automountServiceAccountToken"] is False, where
         tokens = [
             source["serviceAccountToken"]
@@ -95,13 +95,13 @@ def test_a_token_is_mounted_only_by_name() -> None:
         assert [token["expirationSeconds"] for token in tokens] == [3600], where
 
 
-def test_nothing_secret_is_in_the_environment() -> None:
-    for where, _, container in each_container():
+def test_nothing_secret_is_in_the_environment(render: Render) -> None:
+    for where, _, container in each_container(render):
         for entry in container["env"]:
             assert "secretKeyRef" not in entry.get("valueFrom", {}), where
 
 
-def test_the_operator_has_a_network_policy_both_ways() -> None:
+def test_the_operator_has_a_network_policy_both_ways(render: Render) -> None:
     policy = only(render(), "NetworkPolicy")["spec"]
     assert set(policy["policyTypes"]) == {"Ingress", "Egress"}
     labels = only(render(), "Deployment")["spec"]["template"]["metadata"]["labels"]
@@ -118,13 +118,13 @@ def test_the_operator_has_a_network_policy_both_ways() -> None:
     }
 
 
-def every_rule(values: str) -> list[tuple[str, dict[str, Any]]]:
+def every_rule(render: Render, values: str) -> list[tuple[str, dict[str, Any]]]:
     return [(role["metadata"]["name"], rule) for role in of_kind(render(values), *ROLES) for rule in role["rules"]]
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_roles_have_no_wildcards_and_no_ways_up(values: str) -> None:
-    for name, rule in every_rule(values):
+def test_roles_have_no_wildcards_and_no_ways_up(render: Render, values: str) -> None:
+    for name, rule in every_rule(render, values):
         assert "*" not in [*rule["apiGroups"], *rule["resources"], *rule["verbs"]], name
         assert not {"escalate", "bind", "impersonate"} & set(rule["verbs"]), name
         assert not {"pods/exec", "pods/attach", "pods/portforward", "pods/log", "nodes"} & set(rule["resources"]), name
@@ -157,11 +157,11 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
         ("coordination.k8s.io", "leases", "get list watch create update patch delete"),
     ],
 )
-def test_the_operator_holds_exactly(group: str, resource: str, wanted: str) -> None:
+def test_the_operator_holds_exactly(render: Render, group: str, resource: str, wanted: str) -> None:
     assert verbs(only(render(), "ClusterRole", NAME)["rules"], group, resource) == set(wanted.split())
 
 
-def test_with_namespaces_the_operator_has_no_right_outside() -> None:
+def test_with_namespaces_the_operator_has_no_right_outside(render: Render) -> None:
     objects = render("namespaced")
     assert of_kind(objects, "ClusterRole", "ClusterRoleBinding") == []
     assert [role["metadata"]["namespace"] for role in of_kind(objects, "Role")] == ["agents", "staging"]
@@ -171,7 +171,7 @@ def test_with_namespaces_the_operator_has_no_right_outside() -> None:
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_bindings_bind_the_operators_account_to_a_role_that_exists(values: str) -> None:
+def test_bindings_bind_the_operators_account_to_a_role_that_exists(render: Render, values: str) -> None:
     objects = render(values)
     account = only(objects, "Deployment")["spec"]["template"]["spec"]["serviceAccountName"]
     for binding in of_kind(objects, "RoleBinding", "ClusterRoleBinding"):
@@ -183,7 +183,7 @@ def test_bindings_bind_the_operators_account_to_a_role_that_exists(values: str) 
         )
 
 
-def test_users_get_our_kinds_through_the_clusters_own_roles() -> None:
+def test_users_get_our_kinds_through_the_clusters_own_roles(render: Render) -> None:
     plurals = {crd(kind)["spec"]["names"]["plural"] for kind in FILES}
     granted = {}
     for word in ("view", "edit", "admin"):
@@ -200,5 +200,5 @@ def test_users_get_our_kinds_through_the_clusters_own_roles() -> None:
     assert written == {"get", "list", "watch"}
 
 
-def test_roles_can_be_left_out() -> None:
+def test_roles_can_be_left_out(render: Render) -> None:
     assert of_kind(render("", "rbac.create=false"), *ROLES, "RoleBinding", "ClusterRoleBinding") == []

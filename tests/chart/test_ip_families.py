@@ -7,8 +7,10 @@ import pytest
 from agentworld_core.planning.cluster import plan_world
 from agentworld_operator.plan import services
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
-from tests.chart.api_server import api_server, programs
+from localcluster.kubernetes_tools import Toolset
+from tests.chart.api_server import api_server
 from tests.chart.test_chart_on_api_server import place
+from tests.chart.toolsets import require
 from tests.unit.core.manifests.samples import world
 
 IPV6 = "fd97::/112"
@@ -17,10 +19,8 @@ IPV6 = "fd97::/112"
 @pytest.mark.parametrize(
     ("ranges", "own"), [(IPV6, "::1"), (f"10.97.0.0/16,{IPV6}", "127.0.0.1")], ids=["IPv6 alone", "both"]
 )
-def test_a_cluster_takes_the_objects_of_a_world(tmp_path: Path, ranges: str, own: str) -> None:
-    found = programs()
-    if found is None:
-        pytest.skip("no API server here: run `hack/cluster/cluster build`")
+def test_a_cluster_takes_the_objects_of_a_world(toolset: Toolset, tmp_path: Path, ranges: str, own: str) -> None:
+    require(toolset, "kube-apiserver", "etcd")
     plan, image = plan_world(world(observers={"replicas": 1}), [], []), Image(reference="node:1")
     made = [
         services.peers_service(plan),
@@ -29,7 +29,7 @@ def test_a_cluster_takes_the_objects_of_a_world(tmp_path: Path, ranges: str, own
         *(follower_deployment(plan, kind, image) for kind in ("gateway", "observer")),
         *(validator_pod(plan, node, image, claim=node.name) for node in plan.members),
     ]
-    with api_server(found, tmp_path, f"--service-cluster-ip-range={ranges}", f"--advertise-address={own}") as api:
+    with api_server(toolset, tmp_path, f"--service-cluster-ip-range={ranges}", f"--advertise-address={own}") as api:
         for manifest in made:
             answer = api.apply(place(manifest), manifest)
             assert answer.code == 201, f"{manifest['kind']}: {answer.message}"

@@ -19,7 +19,7 @@ from agentworld_core.planning.cluster import WORLD_LABEL
 from agentworld_node import metrics
 from agentworld_operator import app
 from tests.chart.crd import ROOT
-from tests.chart.helm import CHART, NAME, helm, of_kind, only, read, render
+from tests.chart.helm import CHART, NAME, Helm, Render, of_kind, only, read
 
 ALERTS = CHART / "files" / "alerts.yaml"
 DASHBOARD = CHART / "files" / "dashboard.json"
@@ -39,25 +39,25 @@ def expressions() -> Iterator[tuple[str, str]]:
         yield variable["name"], variable["query"]["query"]
 
 
-def test_nothing_is_made_unasked() -> None:
+def test_nothing_is_made_unasked(render: Render) -> None:
     assert of_kind(render(), *ON_REQUEST) == []
 
 
-def test_each_is_found_by_the_labels_of_the_user() -> None:
+def test_each_is_found_by_the_labels_of_the_user(render: Render) -> None:
     for kind in ON_REQUEST:
         labels = only(render("metrics"), kind)["metadata"]["labels"]
         assert {"release": "prometheus"}.items() <= labels.items()
     assert labels["grafana_dashboard"] == "1"
 
 
-def test_a_service_monitor_finds_the_operator() -> None:
+def test_a_service_monitor_finds_the_operator(render: Render) -> None:
     monitor = only(render("metrics"), "ServiceMonitor")
     service = only(render("metrics"), "Service", f"{NAME}-metrics")
     assert monitor["spec"]["endpoints"][0]["port"] == service["spec"]["ports"][0]["name"]
     assert monitor["spec"]["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
 
 
-def test_a_pod_monitor_looks_where_the_operator_makes_nodes() -> None:
+def test_a_pod_monitor_looks_where_the_operator_makes_nodes(render: Render) -> None:
     def places(*settings: str) -> object:
         return only(render("metrics", *settings), "PodMonitor")["spec"]["namespaceSelector"]
 
@@ -67,10 +67,10 @@ def test_a_pod_monitor_looks_where_the_operator_makes_nodes() -> None:
     assert [item["key"] for item in spec["selector"]["matchExpressions"]] == spec["podTargetLabels"] == [WORLD_LABEL]
 
 
-def test_who_forgets_to_let_prometheus_in_is_told() -> None:
+def test_who_forgets_to_let_prometheus_in_is_told(helm: Helm) -> None:
     def notes(*settings: str) -> str:
         options = [word for setting in settings for word in ("--set", setting)]
-        return helm("install", "r", str(CHART), "--dry-run=client", *options).stdout.partition("NOTES:")[2]
+        return helm.run("install", "r", str(CHART), "--dry-run=client", *options).stdout.partition("NOTES:")[2]
 
     let_in = "networkPolicy.nodeMetricsFrom[0].podSelector.matchLabels.app=prometheus"
     assert "nodeMetricsFrom" not in notes()
@@ -78,7 +78,7 @@ def test_who_forgets_to_let_prometheus_in_is_told() -> None:
     assert "nodeMetricsFrom" not in notes("metrics.podMonitor.enabled=true", let_in)
 
 
-def test_the_files_arrive_whole() -> None:
+def test_the_files_arrive_whole(render: Render) -> None:
     assert only(render("metrics"), "PrometheusRule")["spec"] == read(ALERTS)
     made = only(render("metrics"), "ConfigMap")["data"]["agent-world.json"]
     assert json.loads(made) == json.loads(DASHBOARD.read_text(encoding="utf-8"))
@@ -103,7 +103,7 @@ def promtool() -> Callable[..., None]:
     """Runs Prometheus' own judge of rules, which must find nothing wrong."""
     found = shutil.which("promtool")
     if found is None:
-        pytest.skip("no promtool here: it comes with Prometheus (Debian: apt-get install prometheus)")
+        pytest.skip("promtool is not on the PATH; on Debian or Ubuntu, run `sudo apt-get install prometheus`")
 
     def judge(*words: str) -> None:
         result = subprocess.run([found, *words], capture_output=True, text=True, check=False)

@@ -4,6 +4,7 @@ Standard library only, so that it runs before anything is installed. Layers, upp
 
     cli                                       what the user types
     local, kind                               the two providers of one interface (provider)
+    kubernetes_tools                          kube-apiserver, etcd and helm for tests without a cluster
     addons, node, control_plane, images       what a local cluster consists of
     binaries, debian, pki, cgroups, slots     how each part is made
     processes, api, settings, commands, progress

@@ -151,5 +151,9 @@ def folders(name: str) -> Folders:
     """Returns the folders of the cluster of that name; ClusterError when the name cannot be used."""
     if not _NAME.fullmatch(name):
         raise ClusterError(f"a cluster's name has 1-32 lower-case letters, digits and dashes, so {name!r} does not do")
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute()
-    return Folders(cache / "agent-world" / "cluster", name)
+    return Folders(cache_dir() / "cluster", name)
+
+
+def cache_dir() -> Path:
+    """Return the user's cache directory for this project."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute() / "agent-world"

@@ -7,30 +7,39 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
-from .commands import ClusterError, run
+from .commands import ClusterError, run, wait_until
 from .progress import say
 from .settings import Addresses, Folders
 
 SLOTS = 16
+# The longest holder of a lock is the first Go build, at the lowest priority beside other work.
+LOCK_TIMEOUT_SECONDS = 3 * 3600
 
 
 @contextmanager
-def locked(path: Path, *, waiting_for: str) -> Iterator[None]:
-    """Holds a lock file, so that two runs of this tool do not change the same thing at once."""
+def locked(path: Path, *, waiting_for: str, seconds: float = LOCK_TIMEOUT_SECONDS) -> Iterator[None]:
+    """Hold a lock file, so that two runs of this tool do not change the same thing at once."""
     path.parent.mkdir(parents=True, exist_ok=True)
     while True:
         with path.open("a") as handle:
-            try:
-                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
+            if not _try_lock(handle.fileno()):
                 say(f"  … waiting for {waiting_for}")
-                fcntl.flock(handle, fcntl.LOCK_EX)
+                wait_until(partial(_try_lock, handle.fileno()), what=f"{waiting_for} ({path})", seconds=seconds)
             # its last holder may have removed the file; then it protects nothing any more
             if path.exists() and os.path.samestat(os.fstat(handle.fileno()), path.stat()):
                 yield
                 return
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def recorded(folders: Folders) -> Addresses | None:

@@ -10,7 +10,9 @@ from typing import Any
 import pykube
 import pytest
 
-from tests.chart.api_server import ApiServer, api_server, programs
+from localcluster.kubernetes_tools import Toolset
+from tests.chart.api_server import ApiServer, api_server
+from tests.chart.toolsets import require, toolset_parameters
 
 NAMESPACE = "default"
 VERBS = ("get", "watch", "update")
@@ -71,11 +73,15 @@ class Kubernetes:
         return str(answer.body["status"]["token"])
 
 
-@pytest.fixture(scope="session")
-def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
-    binaries = programs()
-    if binaries is None:
-        pytest.skip("no kube-apiserver here: `hack/cluster/cluster build` makes one")
+@pytest.fixture(scope="module", params=toolset_parameters(pytest.mark.quick))
+def toolset(request: pytest.FixtureRequest) -> Toolset:
+    """The Kubernetes version under test. A test that uses it is quick with the first version, and slow otherwise."""
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def kubernetes(toolset: Toolset, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
+    require(toolset, "kube-apiserver", "etcd")
     home = tmp_path_factory.mktemp("api-server")
-    with api_server(binaries, home) as server:
+    with api_server(toolset, home) as server:
         yield Kubernetes(server, home / "certificates" / "apiserver.crt")
