@@ -1,0 +1,206 @@
+"""The operator process reconciles Worlds on a real API server, with the permissions that `helm install` gave it.
+
+There is no kubelet, scheduler or garbage collector, so pods stay Pending. Running worlds are tested in tests/e2e.
+"""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_core.signing import Ed25519Signer
+from agentworld_operator.kube import KINDS
+from localcluster.kubernetes_tools import Toolset
+from tests.chart.api_server import ApiServer, running, wait_until
+from tests.chart.crd import ROOT
+from tests.chart.helm import CHART, Helm, Manifest, read
+from tests.chart.toolsets import require
+from tests.integration.kube.conftest import Kubernetes
+
+RELEASE = "agent-world"  # also the name of its namespace, Deployment and ServiceAccount
+VALIDATORS = [f"aurora-{number}" for number in range(4)]
+KEYS = [*VALIDATORS, "aurora-governance"]
+_namespace_numbers = itertools.count()
+
+
+@dataclass(frozen=True)
+class Operator:
+    """A running operator process."""
+
+    process: subprocess.Popen[bytes]
+    log: Path
+
+    def wait_until(self, condition: Callable[[], bool], description: str) -> None:
+        """Wait for an effect of the operator. Fail with its log, and immediately if it exits or lacks a permission."""
+
+        def is_met() -> bool:
+            assert self.process.poll() is None, "the operator exited"
+            assert "forbidden" not in self.log.read_text(), "the API server denied a request of the operator"
+            return condition()
+
+        try:
+            wait_until(is_met, f"still waiting for {description}")
+        except AssertionError as error:
+            raise AssertionError(f"{error}\n{self.log.read_text()[-4000:]}") from error
+
+
+@dataclass(frozen=True)
+class Namespace:
+    """The namespace of one test, as the cluster administrator sees it."""
+
+    api: ApiServer
+    name: str
+
+    def request(self, method: str, kind: str, name: str = "", body: Any = None, **options: str) -> Manifest:
+        answer = self.api.call(method, KINDS[kind].path(self.name, name), body, **options)
+        assert answer.code in (200, 201, 202), answer.message
+        return answer.body
+
+    def objects(self, kind: str) -> dict[str, Manifest]:
+        return {item["metadata"]["name"]: item for item in self.request("GET", kind)["items"]}
+
+    def world(self) -> Manifest:
+        return self.request("GET", "World", "aurora")
+
+    def condition(self, name: str) -> Manifest:
+        conditions = self.world().get("status", {}).get("conditions", [])
+        return next((condition for condition in conditions if condition["type"] == name), {})
+
+
+def install_chart(kubernetes: Kubernetes, helm: Helm, directory: Path) -> None:
+    kubeconfig = directory / "admin.json"
+    kubeconfig.write_text(json.dumps(kubernetes.api.kubeconfig(kubernetes.certificate)))
+    result = helm.run("install", RELEASE, str(CHART), "-n", RELEASE, "--create-namespace", kubeconfig=kubeconfig)
+    assert result.returncode == 0, result.stderr
+    paths = [KINDS[kind].path(None) for kind in ("World", "Validator", "MembershipKey")]
+    account = f"system:serviceaccount:{RELEASE}:{RELEASE}"
+    wait_until(
+        lambda: all(kubernetes.api.call("GET", path, user=account).code == 200 for path in paths),
+        "the operator's ServiceAccount cannot list the custom resources",
+    )
+
+
+def create_pod_environment(kubernetes: Kubernetes, directory: Path) -> dict[str, str]:
+    """Return the environment of the installed Deployment's pod, with a kubeconfig in place of the mounted token."""
+    system = Namespace(kubernetes.api, RELEASE)
+    pod = system.request("GET", "Deployment", RELEASE)["spec"]["template"]["spec"]
+    token = system.request("POST", "ServiceAccount", f"{pod['serviceAccountName']}/token", {"spec": {}})
+    kubeconfig = directory / "operator.json"
+    kubeconfig.write_text(json.dumps(kubernetes.api.kubeconfig(kubernetes.certificate, token=token["status"]["token"])))
+    return {
+        **{entry["name"]: entry.get("value", "") for entry in pod["containers"][0]["env"]},
+        "POD_NAMESPACE": RELEASE,
+        "POD_NAME": "operator",
+        "HTTP_PORT": "0",
+        "KUBECONFIG": str(kubeconfig),
+        "HOME": str(directory),
+        "PYTHONPATH": os.pathsep.join([str(ROOT / "node"), str(ROOT / "operator")]),
+    }
+
+
+@pytest.fixture(scope="module")
+def operator(toolset: Toolset, kubernetes: Kubernetes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
+    directory = tmp_path_factory.mktemp("operator")
+    install_chart(kubernetes, Helm(require(toolset, "helm").path("helm")), directory)
+    log = directory / "operator.log"
+    command = [sys.executable, "-m", "agentworld_operator"]
+    with running(command, log, create_pod_environment(kubernetes, directory)) as process:
+        yield Operator(process, log)
+
+
+@pytest.fixture
+def aurora(kubernetes: Kubernetes, operator: Operator) -> Namespace:
+    """The example World after the operator has created its pods, in a new namespace with restricted Pod Security."""
+    namespace = Namespace(kubernetes.api, f"worlds-{next(_namespace_numbers)}")
+    metadata = {"name": namespace.name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+    answer = kubernetes.api.call("POST", "/api/v1/namespaces", {"metadata": metadata})
+    assert answer.code == 201, answer.message
+    namespace.request("POST", "World", body=read(ROOT / "examples" / "kubernetes" / "world.yaml"))
+    operator.wait_until(lambda: sorted(namespace.objects("Pod")) == VALIDATORS, "the validator pods")
+    operator.wait_until(lambda: namespace.condition("Initialized").get("status") == "True", "Initialized")
+    return namespace
+
+
+def test_a_world_gets_validators_keys_leases_volumes_and_pods(aurora: Namespace, operator: Operator) -> None:
+    expected = {
+        "Validator": VALIDATORS,
+        "MembershipKey": KEYS,
+        "Secret": [f"{key}-g1" for key in KEYS],
+        "Lease": ["aurora-sequencer"],
+        "Service": ["aurora-gateway"],
+        "Deployment": ["aurora-gateway"],
+    }
+    for kind, names in expected.items():
+        operator.wait_until(lambda kind=kind, names=names: set(names) <= set(aurora.objects(kind)), f"{kind} {names}")
+
+    claims = aurora.objects("PersistentVolumeClaim")
+    mounted_claims = [
+        volume["persistentVolumeClaim"]["claimName"]
+        for pod in aurora.objects("Pod").values()
+        for volume in pod["spec"]["volumes"]
+        if "persistentVolumeClaim" in volume
+    ]
+    assert sorted(mounted_claims) == sorted(claims)
+    assert len(claims) == len(VALIDATORS)
+    world_uid = aurora.world()["metadata"]["uid"]
+    for validator in aurora.objects("Validator").values():
+        assert [owner["uid"] for owner in validator["metadata"]["ownerReferences"]] == [world_uid]
+
+
+def test_each_key_reports_the_private_key_in_its_secret(aurora: Namespace, operator: Operator) -> None:
+    def active_key_ids() -> dict[str, str | None]:
+        return {name: key.get("status", {}).get("activeKeyId") for name, key in aurora.objects("MembershipKey").items()}
+
+    operator.wait_until(lambda: all(active_key_ids().values()), "an active key in every MembershipKey")
+    secrets = aurora.objects("Secret")
+    stored_key_ids = {
+        name: Ed25519Signer.from_pem(base64.b64decode(secrets[f"{name}-g1"]["data"]["private.pem"])).key_id
+        for name in KEYS
+    }
+    assert active_key_ids() == stored_key_ids
+    assert len(set(stored_key_ids.values())) == len(KEYS)
+
+
+def test_a_world_whose_pods_do_not_run_is_not_ready(aurora: Namespace, operator: Operator) -> None:
+    operator.wait_until(lambda: "validators" in aurora.world()["status"], "the number of ready validators")
+    assert aurora.world()["status"]["validators"]["summary"] == "0/4"
+    assert aurora.condition("Ready")["status"] == "False"
+
+
+def test_deleted_children_are_recreated(aurora: Namespace, operator: Operator) -> None:
+    def uid(kind: str, name: str) -> str | None:
+        return aurora.objects(kind).get(name, {}).get("metadata", {}).get("uid")
+
+    def delete_and_wait_for_replacement(kind: str, name: str) -> None:
+        operator.wait_until(lambda: uid(kind, name) is not None, f"{kind} {name}")
+        old_uid = uid(kind, name)
+        aurora.request("DELETE", kind, name)
+        operator.wait_until(lambda: uid(kind, name) not in (None, old_uid), f"a new {kind} {name}")
+
+    claim_names = set(aurora.objects("PersistentVolumeClaim"))
+    delete_and_wait_for_replacement("Pod", "aurora-1")
+    delete_and_wait_for_replacement("Service", "aurora-gateway")
+    delete_and_wait_for_replacement("Lease", "aurora-sequencer")
+    assert set(aurora.objects("PersistentVolumeClaim")) == claim_names, "the new pod must reuse its volume"
+
+
+def test_keys_and_volumes_are_not_garbage_collected_with_a_deleted_world(aurora: Namespace, operator: Operator) -> None:
+    aurora.request("DELETE", "World", "aurora")
+    operator.wait_until(lambda: not aurora.objects("World"), "the deletion of the World")
+    secrets = aurora.objects("Secret")
+    retained = [*(secrets[f"{key}-g1"] for key in KEYS), *aurora.objects("PersistentVolumeClaim").values()]
+    assert len(retained) == len(KEYS) + len(VALIDATORS)
+    for item in retained:
+        # A garbage collector would delete every object whose owner is gone.
+        assert not item["metadata"].get("ownerReferences"), item["metadata"]["name"]
+        assert "deletionTimestamp" not in item["metadata"], item["metadata"]["name"]
