@@ -9,6 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from localcluster.local import Local
+from localcluster.settings import DEFAULT_NAME, folders
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 TOOL = REPOSITORY / "hack" / "cluster" / "cluster"
 
@@ -38,6 +41,7 @@ class Tool:
 
 
 @pytest.fixture(scope="session")
-def root_only() -> None:
-    if os.geteuid() != 0:
-        pytest.skip("a local cluster needs root")
+def local_provider() -> None:
+    """Skip the tests of the local provider on a machine that can only run kind."""
+    if problems := Local(folders(DEFAULT_NAME)).missing_prerequisites():
+        pytest.skip(f"{problems[0].partition(';')[0]}; run `make cluster` as root on Linux, with Go installed")

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.conftest import REPOSITORY, Tool
+from tests.cluster.stubs import StubMachine
 
-STAND_IN = """#!/bin/sh
+STAND_IN = """
 printf '%s' "$(basename "$0")" >>"$CALLS"
 for word in "$@"; do printf '\\t%s' "$word" >>"$CALLS"; done
 echo >>"$CALLS"
@@ -23,23 +24,16 @@ esac
 """
 
 
-class Machine:
+class Machine(StubMachine):
     """A machine with a Docker daemon, as far as the tool can tell."""
 
     def __init__(self, folder: Path) -> None:
-        self.calls, self.clusters, programs = folder / "calls", folder / "clusters", folder / "bin"
+        super().__init__(folder)
+        self.calls, self.clusters = folder / "calls", folder / "clusters"
         self.clusters.touch()
-        programs.mkdir()
         for name in ("docker", "kind", "kubectl", "helm"):
-            (programs / name).write_text(STAND_IN)
-            (programs / name).chmod(0o755)
-        environment = {
-            "PATH": f"{programs}:/usr/local/bin:/usr/bin:/bin",
-            "XDG_CACHE_HOME": str(folder),
-            "CALLS": str(self.calls),
-            "CLUSTERS": str(self.clusters),
-            "CLUSTER_PROVIDER": "",
-        }
+            self.add(name, STAND_IN)
+        environment = self.environment | {"CALLS": str(self.calls), "CLUSTERS": str(self.clusters)}
         self.state = folder / "agent-world" / "cluster" / "state" / "mine"
         self.tool = Tool("mine", environment)
 
@@ -92,7 +86,7 @@ def test_kubectl_gets_its_words_untouched(machine: Machine) -> None:
 
 
 def test_a_missing_program_is_named(machine: Machine) -> None:
-    (Path(machine.tool.environment["PATH"].split(":")[0]) / "kind").unlink()
+    (machine.bin / "kind").unlink()
     done = machine.tool.try_run("up")
     assert done.returncode == 1
     assert "kind is not on the PATH" in done.stderr

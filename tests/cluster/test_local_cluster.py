@@ -13,7 +13,7 @@ from localcluster.commands import PATIENCE_SECONDS, wait_until
 from tests.cluster.conftest import Tool
 from tests.cluster.remains import Remains
 
-pytestmark = pytest.mark.usefixtures("root_only")
+pytestmark = pytest.mark.usefixtures("local_provider")
 
 LOCAL = {"CLUSTER_PROVIDER": "local"}
 POD = """

@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -74,8 +75,8 @@ def build(cache: Path) -> Binaries:
 
 
 def _build(target: Binaries) -> None:
-    if shutil.which("go") is None:
-        raise ClusterError(f"Go is needed to build the cluster's parts: {_go_line()} or newer")
+    if problem := check_go():
+        raise ClusterError(problem)
     say("building the parts of Kubernetes; the first time takes 10-15 minutes on two cores, later nothing")
     version = run(["go", "list", "-m", "-f", "{{.Version}}", "k8s.io/kubernetes"], cwd=TOOLS).strip()
     prefix = "k8s.io/component-base/version.git"
@@ -117,6 +118,22 @@ def _go(arguments: list[str], folder: Path, running: Step, extra: dict[str, str]
         raise ClusterError("go " + arguments[0] + " failed:\n" + "\n".join(lines[-20:]))
 
 
-def _go_line() -> str:
-    found = [line for line in (TOOLS / "go.mod").read_text().splitlines() if line.startswith("go ")]
-    return found[0]
+def check_go() -> str | None:
+    """Return why the installed Go cannot build the components, with the remedy, or None if it can."""
+    required = re.findall(r"^go (\S+)", (TOOLS / "go.mod").read_text(), flags=re.MULTILINE)[0]
+    remedy = f"install Go {required} or newer to build the cluster's components"
+    if shutil.which("go") is None:
+        return f"go is not on the PATH; {remedy}"
+    try:
+        # Inside of our module, Go might download the required toolchain just to answer.
+        version, _, toolchain = run(["go", "env", "GOVERSION", "GOTOOLCHAIN"], cwd=Path("/")).partition("\n")
+    except ClusterError as error:
+        return f"go does not run; {remedy}. {error}"
+    # Since version 1.21, Go downloads the toolchain that a module requires, unless GOTOOLCHAIN forbids it.
+    if toolchain.strip().endswith("auto") or _version_numbers(version) >= _version_numbers(required):
+        return None
+    return f"{version} is too old; {remedy}"
+
+
+def _version_numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]

@@ -8,8 +8,8 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
-from .commands import ClusterError, answers
-from .kind import Kind
+from .commands import ClusterError
+from .kind import Kind, docker_is_running
 from .local import Local
 from .progress import say
 from .provider import Provider
@@ -55,7 +55,7 @@ def provider_for(where: Folders) -> Provider:
         asked = "local"
     if not asked and (where.state / "kind.yaml").exists():
         asked = "kind"
-    use_kind = asked == "kind" or (not asked and answers(["docker", "info"], seconds=10))
+    use_kind = asked == "kind" or (not asked and docker_is_running())
     return Kind(where) if use_kind else Local(where)
 
 
@@ -69,6 +69,8 @@ def _run(arguments: list[str]) -> int:
             provider.up(options.nodes)
         case "down":
             provider.down(purge=options.purge)
+        case "check":
+            _check(provider)
         case "build":
             provider.build()
         case "image":
@@ -86,6 +88,20 @@ def _run(arguments: list[str]) -> int:
         case "kubectl" | "helm":
             _pass_on(provider, where, options.command, rest)
     return 0
+
+
+def _check(provider: Provider) -> None:
+    """Raise ClusterError with all missing prerequisites, so that the user can fix them in one go."""
+    problems = provider.missing_prerequisites()
+    if not problems:
+        say(f"cluster: the prerequisites of the {provider.kind} provider are met")
+        return
+    alternative = {
+        "local": "The alternative needs no root or Go: Docker (`docker info` must succeed), kind, kubectl and helm.",
+        "kind": "The alternative needs no Docker: CLUSTER_PROVIDER=local, as root on Linux and with Go.",
+    }[provider.kind]
+    lines = [f"the {provider.kind} provider cannot run here:", *(f"  - {problem}" for problem in problems), alternative]
+    raise ClusterError("\n".join(lines))
 
 
 def _image(provider: Provider, options: argparse.Namespace) -> None:
@@ -143,6 +159,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     down = command("down", "stop the cluster and leave nothing behind but its state")
     down.add_argument("--purge", action="store_true", help="remove its state too")
+    command("check", "list the missing prerequisites for a cluster and its tests, without changing anything")
     command("build", "build the parts and install the packages that a cluster needs, without starting one")
     image = command("image", "build images of ours (targets of the Dockerfile: node, operator) and print their names")
     image.add_argument("target", nargs="+", metavar="TARGET")

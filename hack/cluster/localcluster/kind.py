@@ -5,12 +5,13 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from . import images
-from .commands import ClusterError, run
+from . import images, kubernetes_tools
+from .commands import ClusterError, answers, run
 from .progress import say, step
 from .settings import HERE, REPOSITORY, Folders
 
 _CONTROL_PLANE = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
+_PROGRAMS = ("docker", "kind", "kubectl", "helm")
 
 
 class Kind:
@@ -21,9 +22,19 @@ class Kind:
     def __init__(self, folders: Folders) -> None:
         self.folders = folders
 
+    def missing_prerequisites(self) -> list[str]:
+        """Return everything that prevents running a cluster and the API server tests here, each with its remedy."""
+        problems = [f"{name} is not on the PATH; install it" for name in _PROGRAMS if shutil.which(name) is None]
+        if shutil.which("docker") and not docker_is_running():
+            problems.append("`docker info` fails; start the Docker engine and give your user access to its socket")
+        # kind has no kube-apiserver outside of its containers. Without another source, those tests would be skipped.
+        if shutil.which("micromamba") is None and (missing := kubernetes_tools.find_toolsets()[0].missing):
+            problems.append(f"the API server tests cannot run: {kubernetes_tools.describe_missing(missing)}")
+        return problems
+
     def build(self) -> None:
         """Checks that the programs are there."""
-        for name in ("docker", "kind", "kubectl", "helm"):
+        for name in _PROGRAMS:
             self.program(name)
 
     def up(self, nodes: int) -> None:
@@ -136,6 +147,11 @@ class Kind:
 
     def _named(self) -> list[str]:
         return [f"--name={self.folders.name}"]
+
+
+def docker_is_running() -> bool:
+    """Return whether this user can reach a Docker engine."""
+    return answers(["docker", "info"], seconds=10)
 
 
 def configuration(nodes: int) -> str:

@@ -1,6 +1,7 @@
 """The cluster of processes: brings the parts up in the order that waits least, and takes them down again."""
 
 import os
+import platform
 import shutil
 import signal
 import subprocess
@@ -28,6 +29,17 @@ class Local:
         self.folders = folders
         self.binaries = binaries.located(folders.cache)
         self.processes = Processes(pids=folders.pids, logs=folders.logs, path=self.binaries.path)
+
+    def missing_prerequisites(self) -> list[str]:
+        """Return everything that prevents building and running a cluster here, each with its remedy."""
+        if platform.system() != "Linux":
+            return [f"a local cluster needs Linux, and this is {platform.system()}; use Docker and kind"]
+        problems = [_check_root(), self._check_cache_dir()]
+        if not self.binaries.built:
+            problems.append(binaries.check_go())
+        if shutil.which("apt-get") is None and (packages := debian.missing()):
+            problems.append("system packages are missing; install the equivalent of Debian's " + " ".join(packages))
+        return [problem for problem in problems if problem]
 
     def build(self) -> None:
         """Installs packages, builds the components and packs the images of every node; nothing when all is there."""
@@ -223,20 +235,29 @@ class Local:
         _need_root()
         if not 1 <= nodes <= MAX_NODES:
             raise ClusterError(f"--nodes takes 1 to {MAX_NODES}")
+        if problem := self._check_cache_dir():
+            raise ClusterError(problem)
+
+    def _check_cache_dir(self) -> str | None:
         for hidden in ("/run", "/var"):  # a node has its own there
             if self.folders.cache.resolve().is_relative_to(hidden):
-                raise ClusterError(f"{self.folders.cache} is under {hidden}; set XDG_CACHE_HOME to a folder elsewhere")
+                return f"{self.folders.cache} is under {hidden}; set XDG_CACHE_HOME to a folder elsewhere"
+        return None
 
 
 def _count(number: int, what: str = "node") -> str:
     return f"{number} {what}{'' if number == 1 else 's'}"
 
 
+def _check_root() -> str | None:
+    if os.geteuid() == 0:
+        return None
+    return "a local cluster needs root (namespaces, bridge, control groups); run it with sudo, or use Docker and kind"
+
+
 def _need_root() -> None:
-    if os.geteuid() != 0:
-        raise ClusterError(
-            "a local cluster needs root (namespaces, bridge, control groups); run it with sudo, or use Docker and kind"
-        )
+    if problem := _check_root():
+        raise ClusterError(problem)
 
 
 def _remove_tree(folder: Path) -> None:

@@ -9,6 +9,9 @@ class Provider(Protocol):
 
     kind: str
 
+    def missing_prerequisites(self) -> list[str]:
+        """Return everything that prevents building and running a cluster here, each with its remedy."""
+
     def up(self, nodes: int) -> None:
         """Brings the cluster up with that many nodes that take pods, or says that it is."""
 

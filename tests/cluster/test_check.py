@@ -1,0 +1,106 @@
+"""`cluster check` lists all missing prerequisites of a provider at once. Docker, kind and Go are stubs."""
+
+from __future__ import annotations
+
+import os
+import platform
+from pathlib import Path
+
+import pytest
+
+from localcluster import debian
+from localcluster.local import Local
+from localcluster.settings import Folders
+from tests.cluster.conftest import Tool
+from tests.cluster.stubs import StubMachine
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> StubMachine:
+    return StubMachine(tmp_path)
+
+
+def check(machine: StubMachine, **environment: str) -> list[str]:
+    """Run the command and return the problems that it lists."""
+    result = Tool("mine", machine.environment | environment).try_run("check")
+    problems = [line.removeprefix("  - ") for line in result.stderr.splitlines() if line.startswith("  - ")]
+    assert result.returncode == (1 if problems else 0), result.stderr
+    return problems
+
+
+def test_with_only_docker_all_other_programs_are_listed(machine: StubMachine) -> None:
+    machine.add("docker")
+    *programs, api_server = check(machine)
+    assert [problem.split()[0] for problem in programs] == ["kind", "kubectl", "helm"]
+    assert "kube-apiserver" in api_server
+    assert "micromamba" in api_server
+    assert not (machine.directory / "agent-world").exists(), "the check must not change anything"
+
+
+@pytest.mark.parametrize("source", ["PATH", "micromamba", "Go build"])
+def test_kind_needs_a_source_of_the_api_server_programs(machine: StubMachine, source: str) -> None:
+    for name in ("docker", "kind", "kubectl", "helm"):
+        machine.add(name)
+    assert len(check(machine)) == 1
+    if source == "PATH":
+        machine.add_kubernetes_tools()
+    elif source == "micromamba":
+        machine.add("micromamba")
+    else:
+        machine.add_go_build()
+    assert check(machine) == []
+
+
+def test_kind_needs_a_running_docker_engine(machine: StubMachine) -> None:
+    for name in ("kind", "kubectl", "helm", "micromamba"):
+        machine.add(name)
+    machine.add("docker", "exit 1")
+    (problem,) = check(machine, CLUSTER_PROVIDER="kind")
+    assert "docker info" in problem
+
+
+@pytest.fixture
+def local(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> Local:
+    """The local provider for root on Debian, before the first build and without Go."""
+    machine.add("apt-get")
+    monkeypatch.setenv("PATH", machine.environment["PATH"])
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(platform, "system", lambda: "Linux")
+    # Not the machine's own directory: TMPDIR may be under /var, which the provider refuses.
+    return Local(Folders(Path("/nonexistent/cluster"), "mine"))
+
+
+def test_root_go_and_packages_are_listed_together(
+    local: Local, machine: StubMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    monkeypatch.setattr(debian, "missing", lambda: ["runc"])
+    (machine.bin / "apt-get").unlink()
+    root, go, packages = local.missing_prerequisites()
+    assert "needs root" in root
+    assert "install Go" in go
+    assert "runc" in packages
+
+
+@pytest.mark.parametrize(
+    ("version", "toolchain", "is_enough"),
+    [("go1.19.8", "", False), ("go1.24.1", "local", False), ("go1.24.1", "auto", True), ("go1.100.0", "local", True)],
+)
+def test_go_must_be_new_enough_or_able_to_download_a_newer_toolchain(
+    local: Local, machine: StubMachine, version: str, toolchain: str, is_enough: bool
+) -> None:
+    machine.add("go", f"echo {version}; echo {toolchain}")
+    problems = local.missing_prerequisites()
+    assert [problem.split(";")[0] for problem in problems] == ([] if is_enough else [f"{version} is too old"])
+
+
+def test_an_existing_build_needs_no_go(machine: StubMachine) -> None:
+    assert any("install Go" in problem for problem in check(machine)) == (platform.system() == "Linux")
+    machine.add_go_build()
+    assert not any("install Go" in problem for problem in check(machine))
+
+
+def test_the_local_provider_needs_linux(local: Local, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(platform, "system", lambda: "Darwin")
+    (problem,) = local.missing_prerequisites()
+    assert "Linux" in problem
