@@ -17,4 +17,9 @@ def sections() -> dict[str, str]:
 def _list(described: Mapping[str, tuple[Any, ...]]) -> str:
     if wrong := [name for name, (kind, *_) in described.items() if name.endswith("_total") != (kind == "counter")]:
         raise SystemExit(f"hack/wirespec/monitoring.py: the page says that counters end with _total, but see {wrong}")
-    return "\n".join(f"- `{name}`: {says[0].lower()}{says[1:]}" for name, (_, says, *_) in described.items())
+    return "\n".join(f"- `{name}`: {_uncapitalize(says)}" for name, (_, says, *_) in described.items())
+
+
+def _uncapitalize(text: str) -> str:
+    """Lowercase the first letter, unless the text starts with an acronym such as HTTP."""
+    return text if text[:2].isupper() else text[0].lower() + text[1:]
