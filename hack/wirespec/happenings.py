@@ -40,11 +40,11 @@ EVENTS = {
     "action.taken": "Only modules know this kind.",
     "action.overridden": "A module has replaced the action.",
     "step.started": "A block begins. `time_ms` never goes back.",
-    "step.rules_changed": "From the next block on other [rules](modules.md#rules-of-a-world) count. Agents with a "
-    "key of `governance` are helpers.",
+    "step.rules_changed": "A new [protocol version](upgrading.md#protocol-versions) applies from the next block. "
+    "Agents with a key of `governance` are helpers.",
     "step.beat": "Time has [passed](modules.md#time). The next beat comes when `due_ms` is over.",
     "nonces.used": "Agent, key id and nonce of each action in the block.",
-    "directory.scheduled": "New members or keys, in force from `effective_height` on.",
+    "directory.scheduled": "New members or keys become active at `effective_height`.",
     "module.emitted": "An event of a module's own `kind`, to which others may subscribe.",
     "module.state_updated": "",
     "module.rows_changed": "Each row by its table and key; null when it is gone.",

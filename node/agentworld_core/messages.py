@@ -156,7 +156,7 @@ class Parameters:
     journal_events_per_segment: U64  #: events of a full journal segment
     snapshot_interval: U64  #: every so many blocks there is a snapshot
     leaseless: bool  #: the members propose round-robin, without a writer lease
-    #: number of the [rules](modules.md#rules-of-a-world) that say what becomes of an action
+    #: [protocol version](upgrading.md#protocol-versions), which defines the result of every action
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats
     beat_ms: Annotated[U64, APPENDED] = 0

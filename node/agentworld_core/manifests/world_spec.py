@@ -468,8 +468,8 @@ class NetworkSpec:
     #: How often a node announces again what it has.
     republish_interval_ms: Annotated[int, duration("1s", "24h")] = 300_000
     network_policy: bool = True  #: Make NetworkPolicies that let in only what a node needs.
-    #: Speak libp2p beside TLS streams, for nodes of earlier releases and for programs on libp2p. Nodes follow a change
-    #: while they run. Unless it is given, a world speaks it if it was made by an earlier release.
+    #: Enable libp2p in addition to TLS streams, for nodes of 0.1.0 with data format 1 and for libp2p clients. A change
+    #: needs no restart. Default: enabled if the genesis has protocol version 2 or lower.
     libp2p: bool | None = None
 
     def speaks_libp2p(self, first_rules: int) -> bool:

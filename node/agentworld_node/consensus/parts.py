@@ -1,4 +1,4 @@
-"""Undecided batches for nodes of commits 3de7398 and d0c0188b, which exchange them in parts of 64 KiB alone.
+"""Exchange undecided batches in parts of 64 KiB, for nodes of 0.1.0 that support only protocol version 0.
 
 When no such node takes part in any world, this module can go, and with it what an offer says of parts.
 """

@@ -320,7 +320,7 @@ CHANGED = {
 def test_a_new_operator_does_not_make_the_pods_of_the_release_outdated(
     spec: dict[str, Any], own: dict[str, Any], released: str
 ) -> None:
-    """``released`` is what operators from commit d0c0188b to 7d7cc0fc have written on pods that run."""
+    """``released`` is the template hash that operators of 0.1.0 have written on running pods."""
     plan = plan_world(world(**spec), [validator("own", **own)], [])
     node = next(node for node in plan.nodes if node.name == "own")
     assert template_hash(plan, node, IMAGE) == released

@@ -3506,9 +3506,9 @@ spec:
                     type: boolean
                     default: true
                   libp2p:
-                    description: Speak libp2p beside TLS streams, for nodes of earlier releases and for programs on libp2p.
-                      Nodes follow a change while they run. Unless it is given, a world speaks it if it was made by an earlier
-                      release.
+                    description: 'Enable libp2p in addition to TLS streams, for nodes of 0.1.0 with data format 1 and for
+                      libp2p clients. A change needs no restart. Default: enabled if the genesis has protocol version 2 or
+                      lower.'
                     type: boolean
                 default: {}
               logging:

@@ -193,20 +193,20 @@ class TestExchange:
 
 
 class TestOlderNodes:
-    """Commit 3de7398 knows no content ids, and d0c0188b has only what is committed by them."""
+    """Nodes that support only protocol version 0 serve either no content by id, or only committed content."""
 
     @staticmethod
-    def add(it: Exchange, name: str, *, release: str, how: Callable[[bytes], bytes]) -> None:
+    def add(it: Exchange, name: str, *, serves_content: bool, how: Callable[[bytes], bytes]) -> None:
         async def give(_peer_id: str, payload: bytes) -> bytes:
             return how(PARTS[decode(GetPart, payload).part])
 
         it.answer(name, give, protocol=GET_PART)
-        if release == "d0c0188b":
+        if serves_content:
             it.answer(name, nothing)
 
-    @pytest.mark.parametrize("release", ["3de7398", "d0c0188b"])
-    async def test_their_batches_come_in_parts(self, it: Exchange, release: str) -> None:
-        self.add(it, "pa", release=release, how=lambda part: encode(Part(part)))
+    @pytest.mark.parametrize("serves_content", [False, True])
+    async def test_their_batches_come_in_parts(self, it: Exchange, serves_content: bool) -> None:
+        self.add(it, "pa", serves_content=serves_content, how=lambda part: encode(Part(part)))
         it.answer("pb", nothing)
         it.exchange.offered("pa", large())
         await eventually(lambda: it.whole)
@@ -216,7 +216,7 @@ class TestOlderNodes:
 
     @pytest.mark.parametrize("how", [lambda part: encode(Part(part[1:])), lambda part: part])
     async def test_who_gives_wrong_parts_is_banned(self, it: Exchange, how: Callable[[bytes], bytes]) -> None:
-        self.add(it, "pa", release="3de7398", how=how)
+        self.add(it, "pa", serves_content=False, how=how)
         it.exchange.offered("pa", large())
         await eventually(lambda: it.outcomes() == {"wrong": 4, "refused": 4})
         with pytest.raises(HashMismatch):

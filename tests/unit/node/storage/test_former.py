@@ -133,8 +133,8 @@ def test_earlier_releases_refuse_a_guarded_folder(folder: Path) -> None:
     (folder / WORLD).touch()
     former.guard(folder, files=LOCAL_FILES)
     header = folder / "log" / "00000000000000000001.wal"
-    # The releases themselves answered to just these bytes: 6c3cbafe and d0c0188b with newer_format, 3de7398 with
-    # corrupt_log.
+    # Builds with data format 1 were run against exactly these bytes. They exit with newer_format, and the earliest
+    # with corrupt_log.
     assert header.read_bytes() == bytes.fromhex("38c97c05415757414c00000200000000") + bytes(44)
     assert sorted(path.name for path in folder.rglob("*")) == ["00000000000000000001.wal", "lock", "log", WORLD]
     assert not former.is_former(folder)
