@@ -44,3 +44,7 @@ def test_the_manual_builds_the_image_tag_that_the_chart_pulls() -> None:
     }
     assert tags, "no page shows how to build the images"
     assert {(page, tag) for page, tag in tags if tag != VERSION} == set()
+
+
+def test_the_changelog_starts_with_the_current_version() -> None:
+    assert re.findall(r"^## (\d\S*)", read("CHANGELOG.md"), flags=re.MULTILINE)[0] == VERSION
