@@ -42,6 +42,7 @@ def pids(state: WorldState) -> dict[str, int | None]:
     return {node.node_id: node.pid for node in state.nodes}
 
 
+@pytest.mark.quick
 async def test_a_key_is_rotated_while_actions_flow_and_everything_verifies(tmp_path: Path) -> None:
     signing = key("aurora-0-signing", rotation={"overlap": "1s"})
     async with LocalWorld(tmp_path, world(4), signing) as local:
