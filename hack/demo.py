@@ -65,7 +65,7 @@ def main() -> int:
         fcntl.flock(lock, fcntl.LOCK_UN)  # what is left in the background would keep it
     if not stays:
         print(f"\nThe town has stopped. `make demo` goes on where it was; to begin again, delete {folder}.")
-        print("README.md goes on from here, with a town of your own.")
+        print("To run a town of your own and change its rules, follow docs/town.md.")
     return 0
 
 

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import select
+import shlex
 import signal
 import subprocess
 import time
@@ -16,12 +17,17 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 from localcluster.processes import signal_process
+from tests import readme
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TOOL = str(REPOSITORY / "hack/cluster/cluster")
 CHART = str(REPOSITORY / "charts/agent-world")
-IMAGES = {"node": "localhost/agent-world/node:dev", "operator": "localhost/agent-world/operator:dev"}
+REGISTRY = "localhost"
+VERSION = yaml.safe_load(Path(CHART, "Chart.yaml").read_text(encoding="utf-8"))["appVersion"]
+IMAGES = {target: f"{REGISTRY}/agent-world/{target}:{VERSION}" for target in ("node", "operator")}
 SYSTEM = "agent-world"
 OPERATOR = "app.kubernetes.io/name=agent-world"
 
@@ -74,18 +80,43 @@ class Cluster:
     def start(self) -> None:
         """Brings the cluster up with our images in it and the operator installed."""
         self.tool("up")
-        self.tool("image", *IMAGES)
+        self.tool("image", "--tag", VERSION, *IMAGES)
         self.tool("load", *IMAGES.values())
-        self.install()
-        self.kubectl("-n", SYSTEM, "delete", "pod", "-l", OPERATOR, "--wait=true")
+        if self.tool("helm", "list", "-n", SYSTEM, "--short").strip():
+            # A cluster that was kept from an earlier run has an operator, which must restart to use the new image.
+            self.install()
+            self.kubectl("-n", SYSTEM, "delete", "pod", "-l", OPERATOR, "--wait=true")
+        else:
+            self._install_from_readme()
         self.wait_operator()
+
+    def _install_from_readme(self) -> None:
+        """Run the README's installation commands with two substitutions: the registry, and ``docker``.
+
+        The cluster has no registry, and ``start`` has already built and loaded the images. So ``docker`` only prints
+        its arguments, which must name these same images.
+        """
+        commands = readme.code_block("Install the operator", "sh").replace("registry.example.com", REGISTRY)
+        output = self.shell(f'docker() {{ echo docker "$@"; }}\n{commands}')
+        expected = []
+        for target, image in IMAGES.items():
+            expected += [f"docker build --target {target} -t {image} .", f"docker push {image}"]
+        docker_calls = [line for line in output.splitlines() if line.startswith("docker ")]
+        assert docker_calls == expected, f"README.md must build the images of the chart: {docker_calls} != {expected}"
+
+    def shell(self, commands: str, *, namespace: str = "default") -> str:
+        """Run commands in bash, in the checkout, with kubectl and helm pointing at this cluster; return the output."""
+        tool = shlex.join([TOOL, "--name", self.name])
+        setup = f"""
+            cd {shlex.quote(str(REPOSITORY))}
+            kubectl() {{ {tool} kubectl --namespace {namespace} "$@"; }}
+            helm() {{ {tool} helm "$@"; }}
+        """
+        return _run(["bash", "-euo", "pipefail", "-c", f"{setup}\n{commands}"])
 
     def install(self, *values: str) -> None:
         """Installs the chart, or upgrades it, with these values and else those of the file."""
-        settings = [word for value in values for word in ("--set", value)]
-        for target, prefix in (("operator", "image"), ("node", "node.image")):
-            repository, _, tag = IMAGES[target].rpartition(":")
-            settings += ["--set", f"{prefix}.repository={repository}", "--set", f"{prefix}.tag={tag}"]
+        settings = [word for value in (f"global.imageRegistry={REGISTRY}", *values) for word in ("--set", value)]
         chart = ["upgrade", "--install", "agent-world", CHART, "-n", SYSTEM, "--create-namespace", *settings]
         self.tool("helm", *chart, "--wait", "--timeout", f"{PATIENCE_SECONDS}s")
 

@@ -1,4 +1,4 @@
-"""Rules of one's own, as the README begins with them: in force at each save, and nothing is left running."""
+"""``agentworld dev`` activates the rules at each save, and leaves nothing running."""
 
 from __future__ import annotations
 
@@ -18,9 +18,21 @@ from tests.integration.worlds import CLI, run_cli, until
 
 pytestmark = pytest.mark.integration
 
-README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
-LAKE = README.partition("```python\n")[2].partition("```")[0]
-SUBMIT = shlex.split(re.findall(r"^agentworld (submit lake.*)$", README, re.MULTILINE)[0], comments=True)
+LAKE = """from agentworld import emit, on, refuse, start
+
+start({"stock": 100})
+
+
+@on("lake.fish")
+def fish(state, action):
+    wanted = action.payload["fish"]
+    if not 1 <= wanted <= state["stock"]:
+        refuse(f"there are {state['stock']} fish")
+    state["stock"] -= wanted
+    emit("lake.caught", agent=action.actor, fish=wanted)
+    return state["stock"]
+"""
+SUBMIT = ["submit", "lake.fish", '{"fish": 3}']
 
 
 class Session:

@@ -1,0 +1,85 @@
+"""Run the README's Kubernetes commands through a shell, as written, and compare their output with the README's.
+
+The section "Install the operator" runs in ``Cluster.start``: every end-to-end test uses the operator that it installs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+
+from tests import readme
+from tests.e2e.kube import Namespace, RunningWorld, wait_until
+from tests.e2e.test_world import act, verify
+
+VALIDATOR = "aurora-0"
+KEY_ID = re.compile(r"\b[0-9a-f]{32}\b")
+# Values that differ from run to run, by column, with the form that they must still have.
+VARYING_COLUMNS = {"AGE": r"(\d+[smh])+", "HEIGHT": r"\d+", "WRITER": r"aurora-\d"}
+
+
+def stable_values(output: str) -> list[list[str]]:
+    """Split the output of kubectl into rows of cells, with placeholders for the values that differ between runs."""
+    rows = [re.split(r" {2,}", line.rstrip()) for line in KEY_ID.sub("<key>", output).splitlines()]
+    for row in rows[1:]:
+        for index, (column, value) in enumerate(zip(rows[0], row, strict=False)):
+            if column in VARYING_COLUMNS and re.fullmatch(VARYING_COLUMNS[column], value):
+                row[index] = f"<{column}>"
+    return rows
+
+
+def run_commands(namespace: Namespace, heading: str) -> None:
+    namespace.cluster.shell(readme.code_block(heading, "sh"), namespace=namespace.name)
+
+
+def check_output(namespace: Namespace, heading: str) -> None:
+    """Check the console block under a heading. The real output is printed: ``pytest -s`` shows it for copying."""
+    for command, shown in readme.transcript(heading):
+        print(f"$ {command}\n{wait_for_output(namespace, command, shown)}", end="")
+
+
+def wait_for_output(namespace: Namespace, command: str, shown: str) -> str:
+    """Repeat a command until it prints what the README shows: a World is Ready before its last validator is."""
+    output = ""
+
+    def matches() -> bool:
+        nonlocal output
+        output = namespace.cluster.shell(command, namespace=namespace.name)
+        return stable_values(output) == stable_values(shown)
+
+    wait_until(f"`{command}` to print, as in README.md:\n{shown}", matches, explain=lambda: f"it prints:\n{output}")
+    return output
+
+
+def test_the_readme_creates_a_world_and_rotates_and_revokes_a_key(namespace: Namespace) -> None:
+    aurora = RunningWorld(namespace, "aurora")
+    run_commands(namespace, "Create a world")
+    assert namespace.is_true("world", "aurora", "Ready")
+    check_output(namespace, "Create a world")
+    aurora.wait_ready()
+    url, pods = aurora.gateway_url(), aurora.pod_identities()
+    old_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]
+    asyncio.run(act(url))
+
+    run_commands(namespace, "Rotate a key")
+    new_key = namespace.status("membershipkey", VALIDATOR)["activeKeyId"]
+    assert new_key != old_key, "kubectl wait must not return before the rotation"
+    aurora.wait(
+        "the validator signs with the new key",
+        lambda: aurora.node(VALIDATOR).get("signing", {}).get("active_key_id") == new_key,
+    )
+    check_output(namespace, "Rotate a key")
+
+    run_commands(namespace, "Revoke a key")
+    keys = namespace.status("membershipkey", VALIDATOR)["keys"]
+    assert {key["keyId"]: key["state"] for key in keys} == {old_key: "Revoked", new_key: "Active"}
+    aurora.wait(
+        "every validator rejects the old key and no other",
+        lambda: [node.get("revocations", {}).get("key_ids") for node in aurora.nodes().values()] == [[old_key]] * 4,
+    )
+    check_output(namespace, "Revoke a key")
+
+    # The replay covers a block from before the rotation and one from after the revocation.
+    asyncio.run(act(url))
+    assert asyncio.run(verify(url)).height >= 2
+    assert aurora.pod_identities() == pods, "the README promises that no pod restarts"

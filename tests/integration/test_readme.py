@@ -1,0 +1,91 @@
+"""Run the README's section on rules in Python through a shell, as written, and compare the output with the README's."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import signal
+import socket
+import subprocess
+import sysconfig
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from agentworld_node.cli.developing import own_folder
+from agentworld_node.local.home import WorldFolder
+from agentworld_node.local.processes import LOOPBACK
+from tests import readme
+from tests.integration.worlds import SECONDS, until
+
+pytestmark = pytest.mark.quick
+
+HEADING = "Write rules in Python"
+
+
+def avoid_default_port(rules: Path) -> None:
+    """Make ``agentworld dev`` use a free port, because port 8080 belongs to the developer's own worlds.
+
+    The command has no option for the port, but it reuses the port that is recorded in the world's directory.
+    """
+    with socket.create_server((LOOPBACK, 0)) as probe:
+        port = probe.getsockname()[1]
+    directory = WorldFolder(own_folder(rules))
+    directory.prepare()
+    directory.save_entry_port(port)
+
+
+@asynccontextmanager
+async def first_terminal(command: str, log: Path) -> AsyncIterator[str]:
+    """Run the command that starts the world, yield the URL of its gateway, and stop it as Ctrl-C would."""
+    with log.open("wb") as output:
+        process = await asyncio.create_subprocess_shell(
+            f"exec {command}", stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        )
+
+    def read_log() -> str:
+        return log.read_text(encoding="utf-8")
+
+    async def gateway_once_rules_are_active() -> str | None:
+        assert process.returncode is None, read_log()
+        match = re.search(r"(http://\S+).*agentworld submit", read_log(), re.DOTALL)
+        return match and match[1]
+
+    try:
+        yield await until(gateway_once_rules_are_active, f"`{command.strip()}` suggests a first action in {log}")
+    finally:
+        if process.returncode is None:
+            process.send_signal(signal.SIGINT)
+        await asyncio.wait_for(process.wait(), SECONDS)
+    assert process.returncode == 0, read_log()
+
+
+def matches(shown: str, output: str) -> bool:
+    """Return whether the output is what the README shows, where an ellipsis stands for any text."""
+    parts = [re.escape(" ".join(part.split())) for part in shown.split("…")]
+    return re.fullmatch(".*".join(parts), " ".join(output.split())) is not None
+
+
+async def test_the_rules_of_the_readme_accept_and_refuse_actions_and_replay(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
+    monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
+    monkeypatch.chdir(tmp_path)
+    rules = tmp_path / "lake.py"
+    rules.write_text(readme.code_block(HEADING, "python"), encoding="utf-8")
+    avoid_default_port(rules)
+
+    async with first_terminal(readme.code_block(HEADING, "sh"), tmp_path / "dev.log") as gateway:
+        assert not gateway.endswith(":8080")
+        monkeypatch.setenv("AGENTWORLD_GATEWAY", gateway)
+        for command, shown in readme.transcript(HEADING):
+            result = await asyncio.to_thread(
+                subprocess.run, command, shell=True, capture_output=True, text=True, input="", timeout=SECONDS
+            )
+            report = f"$ {command}\n{result.stdout}{result.stderr}"
+            assert matches(shown, result.stdout), f"README.md shows:\n{shown}\nbut the real output is:\n{report}"
+            assert result.returncode == (1 if "denied" in shown else 0), report
