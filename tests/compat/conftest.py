@@ -6,12 +6,13 @@ import json
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+
+from tests.archives import extract
 
 RELEASE = Path(__file__).parent / "release-1"
 """The files of commit 3de7398, which wrote data directory format 1."""
@@ -38,8 +39,7 @@ def release(request: pytest.FixtureRequest) -> Path:
 def stopped(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of `agentworld up` as the release has left it; nobody changes it."""
     place = tmp_path_factory.mktemp("stopped")
-    with tarfile.open(release / "world.tar.xz") as packed:
-        packed.extractall(place, filter="data")
+    extract(release / "world.tar.xz", place)
     return place / "world"
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ import pytest
 import yaml
 
 from agentworld_node.local.manifests import read_manifests
+from tests.archives import extract
 from tests.compat.conftest import RELEASE, RELEASE_2
 
 ROOT = Path(__file__).parents[2]
@@ -39,8 +39,7 @@ LARGER = ("maximum", "maxLength", "maxItems", "maxProperties")
 
 def unpacked(packed: Path, folder: Path) -> Path:
     """Returns the folder with the resource definitions of a release."""
-    with tarfile.open(packed) as archive:
-        archive.extractall(folder, filter="data")
+    extract(packed, folder)
     return folder
 
 

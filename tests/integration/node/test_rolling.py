@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import io
 import shutil
 import subprocess
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from agentworld_core.membership.directory import with_keys
+from tests.archives import extract
 from tests.integration.node.cluster_of_nodes import Cluster, cluster, run_cli, until
 from tests.integration.node.test_processes import all_blocks
 from tests.unit.node.material import PARAMETERS, Agent, Material, member, next_epoch, registrations
@@ -30,10 +29,9 @@ ROOT = Path(__file__).parents[3]
 def release(tmp_path: Path) -> str:
     """The code of a node of the release."""
     if subprocess.run(["git", "cat-file", "-e", RELEASE], cwd=ROOT, capture_output=True, check=False).returncode:
-        pytest.skip(f"this copy of the repository lacks commit {RELEASE}")
+        pytest.skip(f"this copy of the repository lacks commit {RELEASE}; run `git fetch --unshallow`")
     packed = subprocess.run(["git", "archive", RELEASE, "node"], cwd=ROOT, capture_output=True, check=True).stdout
-    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-        archive.extractall(tmp_path / "release", filter="data")
+    extract(packed, tmp_path / "release")
     return str(tmp_path / "release/node")
 
 

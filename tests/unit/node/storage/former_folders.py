@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import tarfile
 from pathlib import Path
+
+from tests.archives import extract
 
 COMPAT = Path(__file__).parents[3] / "compat"
 
@@ -11,7 +12,6 @@ COMPAT = Path(__file__).parents[3] / "compat"
 def unpack(folder: Path) -> dict[str, Path]:
     """Unpacks all of them into a new folder; returns each by name, ``release`` is that of a release's own world."""
     for name in ("former.tar.xz", "release-1/world.tar.xz"):
-        with tarfile.open(COMPAT / name) as packed:
-            packed.extractall(folder, filter="data")
+        extract(COMPAT / name, folder)
     release = folder / "world" / "nodes" / "relic-0" / "data"
     return {"release": release, **{name: folder / name for name in ("whole", "behind", "pruned")}}

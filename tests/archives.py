@@ -1,0 +1,17 @@
+"""Extraction of the tar archives that are part of this repository."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from pathlib import Path
+
+
+def extract(archive: Path | bytes, directory: Path) -> None:
+    """Extract a trusted archive, given as a path or as its content."""
+    content = archive if isinstance(archive, bytes) else archive.read_bytes()
+    with tarfile.open(fileobj=io.BytesIO(content)) as opened:
+        if hasattr(tarfile, "data_filter"):
+            opened.extractall(directory, filter="data")
+        else:  # Python 3.11.2 of Debian 12 has no extraction filters
+            opened.extractall(directory)
