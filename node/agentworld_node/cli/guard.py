@@ -13,11 +13,12 @@ from agentworld_node.cli.commands import Output
 def guarded(run: Callable[[], object]) -> None:
     """Runs a command; any error is printed as one sentence, unless AGENTWORLD_DEBUG asks for more."""
     try:
-        run()
+        try:
+            run()
+        finally:
+            _flush_output()
     except BrokenPipeError:
-        # The reader of the output has gone. What is still buffered must not be reported at exit either.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        sys.exit(1)
+        sys.exit(1)  # the reader of the output has gone
     except Exception as error:
         if os.environ.get("AGENTWORLD_DEBUG"):
             raise
@@ -33,3 +34,15 @@ def guarded(run: Callable[[], object]) -> None:
 
         print_error(unexpected, Output.table)
         sys.exit(1)
+
+
+def _flush_output() -> None:
+    """Write the buffered output, or discard it and raise OSError.
+
+    Output that stayed in the buffer would fail again at exit, where Python prints a traceback and exits with 120.
+    """
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        raise

@@ -16,6 +16,7 @@ from agentworld_node.cli import foreground
 from agentworld_node.cli.app import app
 from agentworld_node.cli.commands import MODULES
 from tests.effort import few_of
+from tests.prerequisites import needs_linux
 
 ROOT = Path(__file__).resolve().parents[4]
 HEAVY = "aiohttp", "asyncio", "cbor2", "cryptography", "libp2p", "pydantic", "rich", "trio", "wasmtime", "yaml"
@@ -164,7 +165,9 @@ def test_what_a_terminal_cannot_show_is_shown_in_another_way(tmp_path: Path) -> 
     ("words", "code"),
     [
         ("--version >&-", 0),
-        ("--version >/dev/full", 1),
+        pytest.param("--version >/dev/full", 1, marks=needs_linux("/dev/full")),
+        pytest.param("version >/dev/full", 1, marks=needs_linux("/dev/full")),
+        pytest.param("list -o json >/dev/full", 1, marks=[needs_linux("/dev/full"), pytest.mark.slow]),
         pytest.param("list >&- 2>&-", 0, marks=pytest.mark.slow),
     ],
 )
@@ -173,3 +176,4 @@ def test_output_that_nobody_can_take_is_no_reason_for_a_traceback(tmp_path: Path
     run = "import subprocess, sys; sys.exit(subprocess.call(['sh', '-c', sys.argv[1], sys.executable]))"
     result = python("-c", run, command, XDG_DATA_HOME=str(tmp_path))
     assert (result.returncode, "Traceback" in result.stderr) == (code, False), result.stderr
+    assert "Exception ignored" not in result.stderr

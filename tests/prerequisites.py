@@ -1,0 +1,23 @@
+"""Markers that skip a test when this machine lacks something. Each reason says how to enable the test."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+
+import pytest
+
+from agentworld_core import native
+
+NO_NATIVE = f"agent-world-native {native.why_unused}; install Rust 1.85 or newer, then run `make setup`"
+
+needs_native = pytest.mark.skipif(native.library is None, reason=NO_NATIVE)
+needs_nodejs = pytest.mark.skipif(
+    shutil.which("node") is None,
+    reason="Node.js 20 or newer is not on the PATH; install it, for example with `apt-get install nodejs`",
+)
+
+
+def needs_linux(feature: str) -> pytest.MarkDecorator:
+    """Return a marker for a test that uses a feature of Linux."""
+    return pytest.mark.skipif(sys.platform != "linux", reason=f"uses {feature}; run `make test` on Linux")
