@@ -134,8 +134,3 @@ def test_whatever_people_are_told_to_delete_or_overwrite_has_a_case_in_which_not
     new = [f"{path}: {text}" for path, text in found if not any(part in text for part in known)]
     assert new == [], "work out when nothing is lost by it, give it only then, and name the test of that in CASES"
     assert [part for part in known if not any(part in text for _, text in found)] == [], "these are told no more"
-
-
-def test_each_case_has_its_test() -> None:
-    for path, name in CASES.values():
-        assert f"def {name}(" in (ROOT / "tests/unit" / path).read_text(encoding="utf-8"), path

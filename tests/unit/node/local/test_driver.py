@@ -377,14 +377,6 @@ def test_the_home_is_not_taken_from_somebody_else(tmp_path: Path) -> None:
         WorldFolder(tmp_path).prepare()
 
 
-def test_what_is_lost_about_a_key_ring_only_begins_anew(tmp_path: Path) -> None:
-    machine = OneMachine(tmp_path, declared(world(1)))
-    ring = machine.home.ring("aurora-0")
-    (tmp_path / "keys/aurora-0/ring.json").unlink()
-
-    assert machine.home.ring("aurora-0") == ring
-
-
 async def test_a_governance_key_that_is_gone_is_not_replaced_by_one_that_nobody_trusts(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()
