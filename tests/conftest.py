@@ -6,7 +6,6 @@ Nothing here starts anything; the fixtures of a kind of test live in the `confte
 from __future__ import annotations
 
 import gc
-import inspect
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +15,20 @@ import pytest
 
 from agentworld_core import native
 
+pytest_plugins = ["tests.passed_tests"]
+
 TESTS = Path(__file__).parent
+
+QUICK_BY_DEFAULT = ("unit", "compat", "chart", "simulation")
+"""`make test` runs the tests of these directories unless they are marked slow or long."""
+
+# Settings of the developer's shell or of a CI service that change what commands do or print. They are removed before
+# the tests are imported, because Typer and Rich read some of them at import time.
+for _name in (
+    *("AGENTWORLD_DATA", "AGENTWORLD_DEBUG", "AGENTWORLD_GATEWAY", "AGENTWORLD_SHARE_AT"),
+    *("COLUMNS", "FORCE_COLOR", "GITHUB_ACTIONS", "PY_COLORS", "PYTHONUNBUFFERED"),
+):
+    os.environ.pop(_name, None)
 
 # Folder -> seconds a test may take. A limit is there to end a hang with a traceback, not to judge speed.
 TIME_LIMITS = {
@@ -30,11 +42,9 @@ TIME_LIMITS = {
 }
 
 hypothesis.settings.register_profile("local", deadline=None, print_blob=True)
-# In CI a failure must be the fault of the change, so every run draws the same examples.
+# In CI and in `make test` a failure must be the fault of the change, so every run draws the same examples.
 hypothesis.settings.register_profile("ci", deadline=None, print_blob=True, derandomize=True, database=None)
-PROFILE = "ci" if os.environ.get("CI") else "local"
-hypothesis.settings.load_profile(PROFILE)
-hypothesis.settings.register_profile("quick", hypothesis.settings.get_profile(PROFILE), max_examples=20)
+hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "local")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -50,8 +60,6 @@ def no_worlds_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """Whoever runs the tests may have worlds, which commands look for and speak of."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("share")))
-        for name in ("AGENTWORLD_GATEWAY", "AGENTWORLD_DATA"):
-            patch.delenv(name, raising=False)
         yield
 
 
@@ -85,26 +93,16 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)  # before pytest selects by marker
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     kinds = {path: path.relative_to(TESTS).parts[0] for path in {item.path for item in items} if TESTS in path.parents}
-    with_hands: set[Path] = set()
     for item in items:
         kind = kinds.get(item.path, "")
         if item.get_closest_marker("long"):
-            item.add_marker("slow")  # whoever leaves out the slow ones means these too
-        elif kind == "unit" and has_hands(item) and not item.get_closest_marker("slow"):
-            if item.path in with_hands:
-                item.add_marker("slow")  # one of each file is enough for `make check`
-            with_hands.add(item.path)
+            item.add_marker("slow")  # so that `-m "not slow"` leaves out long tests too
+        elif kind in QUICK_BY_DEFAULT and not item.get_closest_marker("slow"):
+            item.add_marker("quick")
         if kind in TIME_LIMITS:
             item.add_marker(kind)
             if item.get_closest_marker("timeout") is None:
                 item.add_marker(pytest.mark.timeout(TIME_LIMITS[kind]))
-
-
-def has_hands(item: pytest.Item) -> bool:
-    """Whether a test waits or has a folder, as all do that run nodes, commands, disks or the operator.
-
-    They take two thirds of the time of all unit tests. The others only compute.
-    """
-    return inspect.iscoroutinefunction(item.function) or "tmp_path" in item.fixturenames

@@ -1,4 +1,4 @@
-"""How many cases a sweep has: few in ``make check``, some in ``make test``, all in ``make long``."""
+"""How many cases a sweep has: few in ``make test``, some in ``make test-all``, all in ``make long``."""
 
 from __future__ import annotations
 

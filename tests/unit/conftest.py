@@ -10,20 +10,21 @@ import pytest
 from tests.unit.virtual import VirtualLoop
 
 
-@pytest.fixture(scope="session", autouse=True)
+# These patches end with each module, because the same process may continue with tests from other directories.
+@pytest.fixture(scope="module", autouse=True)
 def no_waiting_for_the_disk() -> Iterator[None]:
     """What must be durable is tested on disks that crash (``CrashDisk``); the one of this machine shows nothing."""
     with pytest.MonkeyPatch.context() as patch:
         for name in ("fsync", "fdatasync"):
-            patch.setattr(os, name, lambda _descriptor: None)
+            patch.setattr(os, name, lambda _descriptor: None, raising=False)
         yield
 
 
-@pytest.fixture(scope="package", autouse=True)
+@pytest.fixture(scope="module", autouse=True)
 def no_modules_of_ones_own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Compiled modules are kept in the cache of the user. Tests of clusters need theirs, which holds the binaries."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.mktemp("cache")))
+        patch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.getbasetemp() / "cache"))
         yield
 
 

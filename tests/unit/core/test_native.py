@@ -16,6 +16,7 @@ from agentworld_core.hashing import content_id, digest
 from agentworld_core.messages import ActionBatch, ActionEnvelope, BlockBundle
 from agentworld_core.signing import Ed25519Signer, openssl_accepts
 from agentworld_core.world.actions import accepted_quickly, check_envelope, envelope_id
+from tests.prerequisites import NO_NATIVE
 from tests.unit.core.curve import ORDER, USES_BEFORE_TABLE, mixed_signatures, odd_encodings
 from tests.unit.core.test_ed25519 import SIGNATURES
 from tests.unit.core.world.agents import WORLD, register
@@ -25,10 +26,7 @@ from wirespec.samples import SmallWorld, smallest, world_samples
 from wirespec.schema import all_messages
 
 if native.library is None:
-    pytest.skip(
-        f"agent-world-native {native.why_unused}, so codec, signatures and replay are tested in Python alone",
-        allow_module_level=True,
-    )
+    pytest.skip(NO_NATIVE, allow_module_level=True)
 
 
 def test_it_reads_and_writes_every_kind_of_message(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ def decoder(request: pytest.FixtureRequest) -> Decoder:
     return decoders()[request.param]
 
 
+@pytest.mark.usefixtures("with_and_without_native")
 def test_what_the_inputs_are_made_from_is_accepted(decoder: Decoder) -> None:
     outcome = Outcome()
     for seed in decoder.seeds:

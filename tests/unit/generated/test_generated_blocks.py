@@ -43,7 +43,7 @@ from tests.unit.generated.world import (
     scenario_of,
 )
 
-# `make check` runs the first seed, `make test` one seed of each scenario, and `make long` the others.
+# `make test` runs the first seed, `make test-all` one seed of each scenario, and `make long` the others.
 SEEDS = seeds("BLOCK_SEEDS", 20 * len(SCENARIOS), few=1, some=len(SCENARIOS))
 if "BLOCK_SEED" in os.environ:
     SEEDS = [int(os.environ["BLOCK_SEED"])]
@@ -92,7 +92,7 @@ def test_every_block_has_the_properties(seed: int, monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(native, "library", None)
         assert block_hashes(seed) == hashes, "the blocks differ without the Rust extension"
 
-    # Any one seed may miss a case by chance, so only the seeds of `make test` have to reach all of theirs.
+    # Any one seed may miss a case by chance, so only the seeds of `make test-all` have to reach all of theirs.
     if seed < len(SCENARIOS):
         assert expected_cases(scenario_of(seed)) - set(reached) == set()
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
-
 import pytest
 
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.submit import submit_all
+from tests.prerequisites import needs_nodejs
 from tests.unit.core.world.agents import signer
 from tests.unit.node.api.test_typescript_client import run
 
@@ -30,7 +29,7 @@ async def test_what_waits_behind_leaving_has_a_receipt_and_nothing_counts_twice(
 
 
 @pytest.mark.real_time
-@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
+@needs_nodejs
 async def test_a_program_in_javascript_leaves_and_proves_that(node, tmp_path):
     program = f"""
 import {{ Agent, Prover, get, makeKey }} from "agent-world";

@@ -24,7 +24,7 @@ from tests.unit.node.running import eventually
 
 def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[int] = []
-    monkeypatch.delattr(os, "fdatasync")
+    monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(os, "fsync", synced.append)
     with (tmp_path / "file").open("wb") as file:
         File(file.fileno()).sync()
@@ -47,7 +47,7 @@ def test_sharing_asks_for_an_address_without_a_table_of_routes(tmp_path: Path, m
 
 @pytest.mark.real_time
 async def test_readers_are_left_alone_without_tcp_info(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(socket, "TCP_INFO")
+    monkeypatch.delattr(socket, "TCP_INFO", raising=False)
     monkeypatch.setattr(limits, "LOOK_SECONDS", 0.01)
     app, watched = web.Application(), limits.Readers()
     app.on_response_prepare.append(watched.note)

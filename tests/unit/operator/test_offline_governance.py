@@ -1,6 +1,6 @@
 """Governance without its private keys in the cluster: documents wait in a ConfigMap for two of three signatures.
 
-``make check`` shows what is slow here on one machine, where they wait in a folder.
+``make test`` shows what is slow here on one machine, where they wait in a folder.
 """
 
 from __future__ import annotations

@@ -214,7 +214,7 @@ AW_ENTRIES(reduce, reduce_batch, add)
 """
 
 
-@pytest.mark.skipif(shutil.which("clang-19") is None, reason="needs clang-19 and lld-19")
+@pytest.mark.skipif(shutil.which("clang-19") is None, reason="needs `apt-get install clang-19 lld-19`")
 def test_nothing_stays_of_a_refused_item_of_a_batch_also_when_its_rules_had_changed_the_state(
     sandbox: WasmSandbox, tmp_path: Path
 ) -> None:

@@ -8,9 +8,9 @@ from collections import Counter
 import pytest
 
 from agentworld.world import World
-from agentworld_core import native
 from agentworld_core.world.modules.in_a_row import CallsInARow
 from agentworld_sandbox import WasmSandbox
+from tests.prerequisites import needs_native
 
 TOWN = """
 from agentworld import agent, chance, emit, every_beat, near, on, on_event, refuse, remove, rows, start
@@ -115,7 +115,7 @@ KINDS = ["town.join", "town.give", "town.meet", "town.leave", "town.owes", "bank
 KINDS += ["town.expel", "agent.leave", "agent.register"]
 
 
-@pytest.mark.skipif(native.library is None, reason="agentworld_native is not installed: no calls are made in a row")
+@needs_native
 def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path, monkeypatch):
     early = []
     ask = CallsInARow.answer

@@ -17,6 +17,7 @@ from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, Invali
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox.engine import Engine
 from tests.effort import seeds
+from tests.prerequisites import needs_linux
 from tests.unit.sandbox.wat import ECHO, module, wasm
 
 ENTRIES = ("reduce",)
@@ -206,6 +207,7 @@ def test_a_broken_frame_is_refused(sandbox: WasmSandbox, tail: bytes) -> None:
     refuse(sandbox, b"\0asm\x01\0\0\0" + tail)
 
 
+@needs_linux("/proc")
 def test_machine_code_is_not_made_for_the_processor_at_hand() -> None:
     """Its frames, and so the depth of a recursion, would else differ between machines of one architecture."""
     popcnt = bytes.fromhex("f3480fb8")
@@ -240,6 +242,7 @@ def mutant(generator: random.Random, code: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("seed", seeds("MUTANT_SEEDS", 4, few=0, some=1))
+@needs_linux("/proc")
 def test_mutated_modules_never_do_worse_than_fail(seed: int) -> None:
     """``MUTANT_SEEDS=200`` tries more."""
     count = 500
@@ -278,6 +281,7 @@ def resident_bytes() -> int:
 
 
 @pytest.mark.slow
+@needs_linux("/proc")
 def test_calls_do_not_make_the_process_grow() -> None:
     sandbox = WasmSandbox()
     fill = "(memory.fill (i32.const 0) (i32.const 1) (i32.const 9000000))"

@@ -22,12 +22,13 @@ from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_sandbox import WasmSandbox, invocation
 from agentworld_sandbox.scripts import build_script
 from tests.effort import few_of
+from tests.prerequisites import NO_NATIVE, needs_linux
 from tests.unit.sandbox.random_scripts import Players, random_calls, random_script
 from tests.unit.sandbox.test_scripts import LIMITS as SCRIPT_LIMITS
 from tests.unit.sandbox.wat import BUMP, LIMITS, wasm
 
 if native.library is None:
-    pytest.skip(f"agent-world-native {native.why_unused}, so calls are made in Python alone", allow_module_level=True)
+    pytest.skip(NO_NATIVE, allow_module_level=True)
 
 PAGE = 65536
 
@@ -198,6 +199,7 @@ def test_calls_in_several_threads_read_their_own_worlds(sandbox: WasmSandbox) ->
     assert found == [True] * 1800
 
 
+@needs_linux("/proc")
 def test_calls_leave_nothing_behind(sandbox: WasmSandbox) -> None:
     """A store that is left would also take one of the few places for instances."""
     world, failing = Table(), Table(RuntimeError())

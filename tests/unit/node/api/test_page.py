@@ -8,9 +8,9 @@ import subprocess
 from pathlib import Path
 
 import aiohttp
-import pytest
 
 from agentworld_node.api.page import FOLDER
+from tests.prerequisites import needs_nodejs
 from tests.unit.node.running import MemoryWorld, RunningNode
 
 ROOT = Path(__file__).parents[4]
@@ -54,9 +54,8 @@ async def test_a_node_without_a_state_says_what_it_is(alone: MemoryWorld) -> Non
         assert "g0 is no gateway of the world aurora" in await response.text()
 
 
+@needs_nodejs
 def test_the_scripts_speak_the_wire_and_follow_a_world(tmp_path: Path) -> None:
-    if shutil.which("node") is None:
-        pytest.skip("Node.js is not installed")
     shutil.copytree(FOLDER, tmp_path / "page")
     (tmp_path / "package.json").write_text('{"type": "module"}')
     command = (

@@ -6,9 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from agentworld_node.api.page import FOLDER
+from tests.prerequisites import needs_nodejs
 
 SCRIPT = """
 import { get } from "./client.js";
@@ -21,9 +20,8 @@ for (const code of ["paused", "busy"]) {
 """
 
 
+@needs_nodejs
 def test_a_pause_is_waited_for_longer_than_other_refusals(tmp_path: Path) -> None:
-    if shutil.which("node") is None:
-        pytest.skip("Node.js is not installed")
     folder = shutil.copytree(FOLDER, tmp_path / "page")
     (folder / "package.json").write_text('{"type": "module"}')
     (folder / "waits.js").write_text(SCRIPT)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -19,6 +18,7 @@ from agentworld_core.messages import genesis_module
 from agentworld_node.cli.app import app
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox.scripts import build_script
+from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, agent
@@ -78,7 +78,7 @@ async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
 
 
 @pytest.mark.real_time
-@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
+@needs_nodejs
 async def test_the_client_for_javascript_reads_and_proves_the_same(town: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ get, Prover, rows }} from "agent-world";

@@ -40,6 +40,7 @@ from agentworld_node.api import followers, limits
 from agentworld_node.api.requests import openapi_document
 from agentworld_node.api.server import OPERATIONS, build_app
 from tests.effort import few_of
+from tests.prerequisites import needs_linux
 from tests.unit.node.material import agent, make_genesis, next_epoch, registrations, revocation, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually
 
@@ -286,6 +287,7 @@ class TestSubmit:
         assert error_of(answer)[:2] == (503, "busy")
         assert answer[1]["error"]["retryable"] is True
 
+    @needs_linux("the loopback address 127.0.0.2")
     async def test_who_never_ends_its_bodies_holds_up_nobody_but_itself(
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -614,6 +616,7 @@ class TestFollowing:
             assert (response.status, response.headers["X-Accel-Buffering"]) == (200, "no")
             assert await response.read() == b""
 
+    @needs_linux("the loopback address 127.0.0.2")
     async def test_one_address_has_half_of_the_places_and_who_leaves_gives_its_own_back(
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:

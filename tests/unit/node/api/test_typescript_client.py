@@ -19,6 +19,7 @@ from agentworld_client.description import module_refusal
 from agentworld_core.codec import encode
 from agentworld_core.membership.directory import directory_hash
 from agentworld_node.api.page import FOLDER
+from tests.prerequisites import needs_nodejs
 from tests.unit.core.membership.worlds import first_directory, signed
 from tests.unit.core.world.agents import signer
 from tests.unit.node.running import RunningNode
@@ -28,7 +29,7 @@ CLIENT = Path("clients/typescript")
 
 pytestmark = [
     pytest.mark.real_time,
-    pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed"),
+    needs_nodejs,
 ]
 
 

@@ -13,6 +13,7 @@ import pytest
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
 from agentworld_node.lease.file import LOOK_SECONDS, VERSIONS_KEPT, FileLeaseStore
+from tests.prerequisites import needs_linux
 
 ROOT = Path(__file__).parents[4]
 
@@ -63,6 +64,7 @@ async def test_a_record_that_an_earlier_version_wrote_as_a_file_is_read_and_repl
     assert await store.write(wanted("b", 4, "7")) == await store.read()
 
 
+@needs_linux("/proc")
 async def test_taking_the_lease_waits_for_one_sync_and_renewing_it_for_none(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

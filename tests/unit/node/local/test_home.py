@@ -31,6 +31,7 @@ from agentworld_node.local.record import (
     running_supervisor,
     write_record,
 )
+from tests.prerequisites import needs_linux
 from tests.unit.node.local.fakes import OneMachine, declared, key, world
 
 RECORD = SupervisorRecord(pid=1, url="http://127.0.0.1:1", token="t", world="aurora", gateway="", version="0")
@@ -199,6 +200,7 @@ def test_a_lock_whose_folder_is_gone_or_replaced_is_lost(tmp_path: Path) -> None
     other.release()
 
 
+@needs_linux("/proc")
 def test_a_copy_that_runs_beside_its_original_is_seen(tmp_path: Path) -> None:
     for name in ("original", "copy", "other"):
         write_file(tmp_path / name / "genesis.cbor", b"other" if name == "other" else b"one")
@@ -255,6 +257,7 @@ def test_the_record_of_a_killed_supervisor_is_not_taken_for_that_of_the_next_one
     lock.release()
 
 
+@needs_linux("/proc")
 def test_free_ports_lie_below_those_of_outgoing_connections() -> None:
     lowest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     port = free_port()
