@@ -6,7 +6,11 @@ MAKEFLAGS += --no-builtin-rules --no-print-directory
 
 VENV ?= .venv
 BIN := $(VENV)/bin
-PYTEST := $(BIN)/python -m pytest
+# `make test` records its passed tests here, and the later stages of `make test-all` leave them out.
+PASSED_TESTS := build/passed-tests.txt
+# The record of a `make test` that has run already. With it, `make test-all` runs only the remaining tests.
+SKIP_PASSED ?=
+PYTEST := $(BIN)/python -m pytest $(if $(SKIP_PASSED),--skip-passed $(SKIP_PASSED))
 CLUSTER := hack/cluster/cluster
 
 # A demo needs a third of what development needs; where development is set up, it is used.
@@ -17,7 +21,7 @@ DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),dev,node)
 SEEDS ?= 20
 # Benchmarks to run, all when empty.
 BENCH ?=
-# QUICK=1 runs fewer tests, and benchmarks so small that their figures mean nothing.
+# QUICK=1 runs only the tests of `make test`, and benchmarks so small that their figures mean nothing.
 QUICK ?=
 # Inputs for each decoder of the fuzzer, and seconds for all of them; 0 seconds is no limit.
 COUNT ?= 100000
@@ -31,16 +35,14 @@ PROCESSES ?=
 ARGS ?=
 # LONG=1 runs the tests marked long, and no others.
 LONG ?=
-# `make check` leaves to `make test` the tests marked slow, most of those that wait or have a folder (tests/conftest.py),
-# and most examples of the property tests.
-CHOICE = -m '$(if $(LONG),long,not long$(if $(QUICK), and not slow))' $(if $(QUICK),--hypothesis-profile quick)
+CHOICE = -m '$(if $(LONG),long,$(if $(QUICK),quick,not long))'
 
 # Without cached bytecode pytest spends half a minute on the assertions of the tests, in each process and every time.
 unexport PYTHONDONTWRITEBYTECODE
 
 ##@ Try it
 .PHONY: demo
-demo: ## A town that lives on this machine until you end it, to look at and play in a browser
+demo: ## Run an example town on this machine, with a web UI, until Ctrl-C
 	@hack/setup $(DEMO_LOCK) $(DEMO_VENV)
 	@$(DEMO_VENV)/bin/python hack/demo.py build/demo
 
@@ -51,24 +53,33 @@ demo-cluster: ## A world on Kubernetes: act, verify, rotate and revoke keys; CLU
 
 ##@ Check it
 .PHONY: test
-test: SEEDS = 8
-test: setup ## All but what is rare and long: unit, simulation, integration, chart, cluster and end-to-end
-	@hack/stages --early cluster-build \
-	  static "unit PROCESSES=auto" compat "simulation PROCESSES=auto SEEDS=$(SEEDS)" cluster-build \
-	  integration --beside newest-python chart cluster e2e
+test: setup kubernetes-tools ## The quick tests of all parts; needs only Python
+	@$(BIN)/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci --record-passed $(PASSED_TESTS) \
+	  --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
+	@echo 'The deselected tests are slow or need a cluster. `make test-all` runs them too.'
+
+.PHONY: test-all
+test-all: SEEDS = 8
+test-all: ## Lint, types and all tests except the long ones; needs root and Go, or Docker and kind
+	@$(CLUSTER) check
+	@$(MAKE) setup kubernetes-tools REQUIRE=1
+	@SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(PASSED_TESTS))) hack/stages --early cluster-build \
+	  static $(if $(SKIP_PASSED),,test) "unit PROCESSES=auto" compat "simulation PROCESSES=auto SEEDS=$(SEEDS)" \
+	  cluster-build integration --beside newest-python chart cluster e2e
 
 .PHONY: long
 long: SEEDS = 100
-long: setup ## What `make test` leaves out: every write killed, many seeds, faults and rotations on Kubernetes
+long: ## The tests that `make test-all` leaves out: every write killed, many seeds, faults on Kubernetes
+	@$(CLUSTER) check
+	@$(MAKE) setup
 	@hack/stages --early cluster-build \
 	  "unit LONG=1 PROCESSES=auto" "simulation LONG=1 PROCESSES=auto" \
 	  "simulate SEEDS=$(SEEDS)" "simulate-nodes SEEDS=$(SEEDS)" cluster-build \
 	  "integration LONG=1" --beside "e2e LONG=1"
 
 .PHONY: check
-check: SEEDS = 1
-check: setup ## Lint, types, the quick unit tests and a short simulation, in some two minutes
-	@hack/stages static "unit QUICK=1 PROCESSES=auto" "simulation QUICK=1 PROCESSES=auto SEEDS=$(SEEDS)"
+check: setup ## Lint, types and the quick tests
+	@hack/stages static test
 
 .PHONY: lint
 lint: setup ## Style, formatting, import contracts, generated files
@@ -147,7 +158,7 @@ handover: setup ## How long no block comes when the writer is transferred, stopp
 	@$(BIN)/python -m tests.integration.blackbox --handover $(COUNT) --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: chart
-chart: setup ## The Helm chart and the resource definitions, without a cluster
+chart: setup kubernetes-tools ## The Helm chart, the CRDs and the operator against an API server, without a cluster
 	@$(PYTEST) tests/chart $(ARGS)
 
 .PHONY: cluster
@@ -187,6 +198,14 @@ release: setup cluster-build ## All that can be published, in dist/VERSION: pack
 .PHONY: setup
 setup: ## The development environment, with the system packages it needs; a no-op when up to date
 	@hack/setup dev $(VENV)
+
+.PHONY: kubernetes-tools
+kubernetes-tools: setup ## Install kube-apiserver, etcd and helm for the tests, if micromamba is available
+	@$(BIN)/python hack/kubernetes-tools $(if $(REQUIRE),--require)
+
+.PHONY: screenshot
+screenshot: setup ## Take the README's screenshot again; needs Chromium
+	@$(BIN)/python hack/screenshot
 
 .PHONY: lock
 lock: setup ## Resolve the dependencies again; ARGS=--upgrade for the newest
