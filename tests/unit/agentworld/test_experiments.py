@@ -48,6 +48,7 @@ def trade(seed, native, price):
         yield {"root": world.state_root}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", EXECUTORS)
 def test_an_executor_gives_the_same_rows_and_the_same_errors_and_stays_open(kind):
     choices = {"native": [True, False], "price": [5, 6]}

@@ -23,6 +23,7 @@ def run(code):
     return names
 
 
+@pytest.mark.slow
 def test_the_tests_pass():
     tests = [value for name, value in run(TEST).items() if name.startswith("test_")]
     assert len(tests) == 2
@@ -35,11 +36,13 @@ def test_the_agents_come_to_the_printed_end(capsys):
     assert f"    {capsys.readouterr().out}" in GUIDE
 
 
+@pytest.mark.slow
 def test_the_run_that_is_watched_leaves_its_archive():
     run(WATCHED)["page"].close()
     assert Path("run.tar").exists()
 
 
+@pytest.mark.slow
 def test_the_experiment_has_the_printed_results():
     """How the fish grow follows from the code of the module, and so from each change of the interpreter in it."""
     for seed in (0, 1):
@@ -48,6 +51,7 @@ def test_the_experiment_has_the_printed_results():
         assert re.search(printed, GUIDE), printed
 
 
+@pytest.mark.slow
 def test_the_futures_are_those_that_are_printed(capsys):
     """But for how the fish grow, as above."""
     run(FUTURES)

@@ -63,6 +63,7 @@ def town(tmp_path_factory):
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
 def test_rules_refuse_hear_and_remove(town, native):
     world = World(town, native=native)

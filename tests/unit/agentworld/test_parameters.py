@@ -64,6 +64,7 @@ def invoke(*words):
     return CliRunner().invoke(app, [str(word) for word in words])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
 def test_all_that_a_script_makes_of_a_parameter_follows_and_errors_name_its_lines(shop, native):
     world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
@@ -74,6 +75,7 @@ def test_all_that_a_script_makes_of_a_parameter_follows_and_errors_name_its_line
         world.agent("ada").act("shop.fail")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
 def test_a_fork_keeps_what_was_set_and_needs_no_file(shop, native):
     world = World([shop], native=native, FEE=20, MOST=7, GOODS=("salt",))
@@ -83,6 +85,7 @@ def test_a_fork_keeps_what_was_set_and_needs_no_file(shop, native):
     assert (bought(future, 7), bought(world, 7)) == ([7, 60, ["salt"]], [7, 40, ["salt"]])
 
 
+@pytest.mark.slow
 def test_a_replay_needs_nothing_but_the_ledger(shop):
     world = World([shop], FEE=20, MOST=7, GOODS=("salt",))
     bought(world, 7)
@@ -180,6 +183,7 @@ def test_the_value_that_is_there_makes_no_other_module():
     assert with_parameters(Path("shop.py"), b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_edited", [False, True])
 def test_compare_says_which_parameters_differ_and_whether_more_does(shop, is_edited):
     world = World([shop])
@@ -192,6 +196,7 @@ def test_compare_says_which_parameters_differ_and_whether_more_does(shop, is_edi
     assert f"{', also' if is_edited else ' only'} in shop: FEE is 10 in world and 21 in dear" in said
 
 
+@pytest.mark.slow
 def test_commands_build_the_same_module_as_a_program(shop):
     settings = ["--set", "FEE=20", "--set", "MOST=7", "--set", 'GOODS=["salt"]']
     assert invoke("module", "build", shop, *settings).exit_code == 0

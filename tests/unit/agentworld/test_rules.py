@@ -59,6 +59,7 @@ def a_day_at_the_lake(rules, **options):
     return world
 
 
+@pytest.mark.slow
 def test_rules_in_python_and_the_beats_that_they_ask_for(rules):
     world = a_day_at_the_lake(rules)
     assert [event.data["beat"] for event in world.events("step.beat")] == [1, 2, 3, 4]
@@ -92,6 +93,7 @@ def test_a_rule_that_fails_names_its_line(rules, native):
         ada.act("lake.fish", fish=1)
 
 
+@pytest.mark.slow
 def test_a_changed_script_is_built_again(tmp_path):
     file, other = tmp_path / "rules.py", tmp_path / "prices.py"
     file.write_text('from agentworld import on\nfrom prices import BREAD\n@on("x.ask")\ndef ask(_, __): return BREAD\n')
@@ -187,6 +189,7 @@ WHAT_CANNOT_BE_KEPT = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
 def test_what_cannot_be_kept_is_named_with_the_rule_that_made_it(mistakes, native):
     ada = World([mistakes], native=native).agent("ada")
@@ -196,6 +199,7 @@ def test_what_cannot_be_kept_is_named_with_the_rule_that_made_it(mistakes, nativ
         assert refused.value.message.endswith(f'File "rules.py", {says}')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [3, 6, 9])
 def test_a_rule_is_named_wherever_it_begins(tmp_path, line):
     head = "from agentworld import on" + "\n" * (line - 2)

@@ -72,6 +72,7 @@ async def test_programs_run_unchanged_with_their_keys_also_where_an_event_loop_r
             await stranger.register()
 
 
+@pytest.mark.slow
 def test_new_rules_stay_in_its_forks(archive, tmp_path):
     rules = tmp_path / "inn.py"
     rules.write_text("from agentworld import on\nFEE = 1\n@on('inn.stay')\ndef stay(state, action):\n    return FEE\n")
@@ -120,6 +121,7 @@ def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path,
     assert invoke("compare", tmp_path / "forged.tar", "--source", tmp_path / "true.tar").exit_code == 4
 
 
+@pytest.mark.slow
 def test_a_data_folder_gives_the_same_world_as_an_archive(archive, tmp_path):
     assert invoke("import", archive, "--data", tmp_path / "data").exit_code == 0
     assert World.from_source(tmp_path / "data", height=3).state_root == World.from_source(archive, height=3).state_root

@@ -41,6 +41,7 @@ def town(tmp_path, monkeypatch):
         sys.modules.pop(name, None)
 
 
+@pytest.mark.slow
 async def test_people_live_there_and_no_gold_is_lost(town):
     world = World([town / "town.py"])
     found = await importlib.import_module("taxes").season(world, 100, 20)
@@ -49,6 +50,7 @@ async def test_people_live_there_and_no_gold_is_lost(town):
     assert gold + world.module_state("town")["chest"] == 100 * 100
 
 
+@pytest.mark.slow
 async def test_folk_arrive_with_faces_live_by_beats_and_answer(town):
     world, folk = World([town / "town.py", town / "looks.py"]), importlib.import_module("folk")
     folk.DICE.seed(1)
@@ -70,6 +72,7 @@ async def test_folk_arrive_with_faces_live_by_beats_and_answer(town):
         await living
 
 
+@pytest.mark.slow
 def test_folk_say_how_to_start_a_town_that_is_not_there(town):
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
@@ -82,6 +85,7 @@ def test_folk_say_how_to_start_a_town_that_is_not_there(town):
     assert (done.returncode, "nothing runs there" in said, "agentworld dev town.py" in said) == (1, True, True)
 
 
+@pytest.mark.slow
 def test_a_second_demo_leaves_the_first_alone(tmp_path):
     first = os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(first, fcntl.LOCK_EX)
@@ -91,6 +95,7 @@ def test_a_second_demo_leaves_the_first_alone(tmp_path):
     assert (done.returncode, done.stdout, "it runs already" in done.stderr) == (1, "", True)
 
 
+@pytest.mark.slow
 async def test_its_laws_say_what_an_action_does_and_not_its_looks(town):
     async with World([town / "town.py", town / "looks.py"]).connect(agent="ada") as ada:
         actions = actions_of(await ada.client.description())
@@ -98,6 +103,7 @@ async def test_its_laws_say_what_an_action_does_and_not_its_looks(town):
     assert "news" in actions["town.tell"]["properties"]
 
 
+@pytest.mark.slow
 def test_the_gold_of_who_leaves_stays_in_the_town(town):
     world = World([town / "town.py", town / "looks.py"])
     bob, eve = world.agents(["bob", "eve"])
@@ -107,6 +113,7 @@ def test_the_gold_of_who_leaves_stays_in_the_town(town):
     assert ([*world.rows("town", "people")], world.module_state("town")["chest"]) == (["eve"], 120)
 
 
+@pytest.mark.slow
 def test_who_buys_gets_the_cheapest(town):
     world = World([town / "town.py"])
     ada, bob, eve = world.agents(["ada", "bob", "eve"])
@@ -141,6 +148,7 @@ def test_the_tax_is_a_parameter(town):
         assert answer.rows["people"]["ada"]["gold"] == left
 
 
+@pytest.mark.slow
 async def test_the_studies_of_their_page_run(town, monkeypatch, capsys):
     """On an archive in place of the town that runs, and with threads in place of Dask."""
     page = (ROOT / "docs" / "studies.md").read_text(encoding="utf-8").replace("http://127.0.0.1:8080", "town.tar")
@@ -160,6 +168,7 @@ async def test_the_studies_of_their_page_run(town, monkeypatch, capsys):
         assert names["batch_run"](names["run"], names["choices"], executor=threads) == names["rows"]
 
 
+@pytest.mark.slow
 def test_a_lake_has_the_same_state_events_and_answers_in_python_and_in_c():
     def history(rules):
         world = World([rules])

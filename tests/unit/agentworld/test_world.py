@@ -72,6 +72,7 @@ def test_events_are_those_of_the_client_and_make_a_table():
     ]
 
 
+@pytest.mark.slow
 def test_what_one_block_does_not_hold_comes_into_the_next():
     world = World()
     ada = world.agent("ada")
@@ -140,6 +141,7 @@ def test_a_module_that_cannot_be_read_is_named(tmp_path):
         World([alone])
 
 
+@pytest.mark.slow
 def test_a_fork_goes_on_from_here_with_the_same_agents_and_changes_nothing_here(tmp_path):
     rules = tmp_path / "lake.py"
     source = """from agentworld import on, start
@@ -190,6 +192,7 @@ def greet(state, event):
 """
 
 
+@pytest.mark.slow
 def test_a_rule_that_does_too_much_says_what_to_do(tmp_path):
     (tmp_path / "sums.py").write_text(
         "from agentworld import on\n\n@on('sum.up')\ndef up(s, a):\n    sum(range(10**9))\n"
@@ -203,6 +206,7 @@ def test_rules_may_have_a_name_in_capital_letters(tmp_path):
     assert World(tmp_path / "LAKE.PY", native=True).agent("ada").act("agent.move", to=[1, 1]).results == {"lake": 7}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
 def test_a_rule_that_fails_refuses_the_action_and_says_where(tmp_path, native):
     (tmp_path / "town.py").write_text(LIMPING)

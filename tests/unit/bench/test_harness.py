@@ -59,6 +59,7 @@ def test_what_is_incorrect_scores_zero_and_is_never_met(goal: float | None):
     assert "a record is missing" in row(result)
 
 
+@pytest.mark.slow
 def test_pairs_alternate_and_the_check_comes_last(tmp_path: Path):
     order: list[str] = []
 
@@ -110,6 +111,7 @@ def test_a_page_gets_the_results_between_its_marks_in_the_place_of_earlier_ones(
     assert text.endswith("after\n")
 
 
+@pytest.mark.slow
 def test_the_page_of_results_has_the_marks() -> None:
     text = (Path(__file__).parents[3] / "tests" / "bench" / "results.md").read_text(encoding="utf-8")
     assert text.index(PAGE_BEGIN) < text.index(PAGE_END)

@@ -357,6 +357,7 @@ class TestBytes:
             with pytest.raises(MalformedEncoding):
                 parse_entry_header(data)
 
+    @pytest.mark.slow
     def test_what_cannot_be_read(self, tmp_path: Path) -> None:
         for path in (tmp_path / "none", tmp_path):
             with pytest.raises(InvalidField):

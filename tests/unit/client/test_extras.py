@@ -100,6 +100,7 @@ def test_a_pip_of_another_environment_is_not_named(
     assert advice() == f', in a checkout of agent-world: {sys.prefix}/bin/python -m pip install ".[node]"'
 
 
+@pytest.mark.slow
 def test_an_environment_of_uv_has_no_pip(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
     Path(sys.prefix, "bin", "pip").rename(Path(sys.prefix, "bin", "uv"))
     monkeypatch.setattr("agentworld_client.extras.find_spec", lambda name: None)

@@ -206,6 +206,7 @@ def test_a_revocation_that_is_not_confirmed_for_long_is_stalled() -> None:
     assert told(now, waiting)["RevocationsConverged"].reason == "RevocationStalled"
 
 
+@pytest.mark.slow
 def test_none_of_several_faults_hides_another_and_those_of_the_home_come_first() -> None:
     now = situation(silent=["aurora-1"], lost_keys={"MembershipKey x": InvalidField("is gone")})
     degraded = told(now, found=[true("Degraded", "NodeCrashing", "aurora-1 does not stay up")])["Degraded"]

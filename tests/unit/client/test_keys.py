@@ -131,6 +131,7 @@ def test_what_is_no_key_is_told(tmp_path: Path) -> None:
         load(tmp_path)
 
 
+@pytest.mark.slow
 def test_an_agent_that_came_along_from_an_earlier_world_has_its_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,7 @@ async def checked(world, path):
         return await check(path, somebody.client)
 
 
+@pytest.mark.slow
 async def test_a_model_finds_out_what_can_be_done_and_reads_what_comes_of_it():
     world = World([TOWN])
     async with playing(world) as call:
@@ -107,6 +108,7 @@ async def test_a_whole_number_may_be_written_with_a_point_as_json_schema_allows(
         assert "float" in await call("object_create", object_id="star", data=1e17), "which has lost digits"
 
 
+@pytest.mark.slow
 async def test_kinds_that_end_with_a_star_have_one_tool_and_no_two_tools_have_one_name(tmp_path):
     rules = "from agentworld import on\n" + "".join(
         f'@on("{kind}")\ndef rule{number}(state, action):\n    return {number}\n'
@@ -125,6 +127,7 @@ TEXTS = st.text(st.characters(codec="utf-8") | st.sampled_from('"\\\n\u2028\x85<
 VALUES = st.recursive(TEXTS | st.integers(-9, 9), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner))
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_whatever_agents_write_stays_in_quotes_on_one_short_line(value):
     text = quoted(value)
@@ -156,6 +159,7 @@ async def test_words_of_others_are_quoted_wherever_they_come_from():
         assert "<|" not in line
 
 
+@pytest.mark.slow
 async def test_a_look_is_as_long_in_a_large_town_as_in_a_small_one():
     lengths = []
     for count in (20, 500):

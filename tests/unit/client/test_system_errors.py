@@ -22,6 +22,7 @@ def test_a_refusal_has_its_cause_place_and_remedy() -> None:
     assert reason_of(socket.gaierror(-2, "Name or service not known")) == "Name or service not known"
 
 
+@pytest.mark.slow
 async def test_a_loop_tells_of_refusals_once_and_of_clients_that_leave_never(caplog: pytest.LogCaptureFixture) -> None:
     loop, errors = asyncio.get_running_loop(), LoopErrors()
     with caplog.at_level(logging.INFO):

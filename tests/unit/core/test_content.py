@@ -84,6 +84,7 @@ class TestChecks:
         with pytest.raises(error):
             check_contents(ask(b"one", b"two"), answer)
 
+    @pytest.mark.slow
     def test_a_piece_has_no_pieces(self) -> None:
         with pytest.raises(MalformedEncoding):
             check_contents(ask(b"one", whole=LARGE), Contents((), ids(b"piece")))

@@ -70,6 +70,7 @@ def test_a_library_that_accepts_more_is_not_asked() -> None:
     assert strict(None) is None
 
 
+@pytest.mark.slow
 def test_a_quicker_library_is_here_and_is_asked_first(monkeypatch: pytest.MonkeyPatch) -> None:
     assert signing._quick(native.library) is not None
     asked: list[bytes] = []

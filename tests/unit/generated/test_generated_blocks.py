@@ -43,7 +43,7 @@ from tests.unit.generated.world import (
     scenario_of,
 )
 
-# `make test` runs the first seed, `make test-all` one seed of each scenario, and `make long` the others.
+# `make test-all` runs one seed of each scenario, and `make long` the others.
 SEEDS = seeds("BLOCK_SEEDS", 20 * len(SCENARIOS), few=1, some=len(SCENARIOS))
 if "BLOCK_SEED" in os.environ:
     SEEDS = [int(os.environ["BLOCK_SEED"])]
@@ -70,6 +70,7 @@ class CountingSandbox:
         return result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_block_has_the_properties(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     reached: Counter[str] = Counter()

@@ -72,6 +72,7 @@ async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
 # What is never possible
 
 
+@pytest.mark.slow
 async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_not_run(
     world: Shared, tmp_path: Path
 ) -> None:
@@ -92,6 +93,7 @@ async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_n
     assert "somebody else runs" in state.problems[0]
 
 
+@pytest.mark.slow
 async def test_silence_in_a_manifest_removes_nobody_elses_validator(world: Shared, tmp_path: Path) -> None:
     await world.rounds()
     assert (world.members, world.chain.board) == (AT_FIRST, {})
@@ -104,6 +106,7 @@ async def test_silence_in_a_manifest_removes_nobody_elses_validator(world: Share
     assert len(machine.chain.current.members) == 5
 
 
+@pytest.mark.slow
 async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_path: Path) -> None:
     with pytest.raises(InvalidField, match="solo would have 1 of 1 votes"):
         founded(cards(tmp_path, solo=1))
@@ -127,6 +130,7 @@ async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_pat
     assert (world.members, world["bo"].waiting()) == (AT_FIRST, [])
 
 
+@pytest.mark.slow
 async def test_no_private_key_leaves_its_home(world: Shared) -> None:
     world["ada"].edit(key_of("ada", generation=2), governance_of("ada", generation=2))
     seeds = {one.seed for one in (*world["ada"].home.all_signers(), world["ada"].home.identity("ada-0"))}
@@ -174,6 +178,7 @@ async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> Non
 # What homes do by themselves
 
 
+@pytest.mark.slow
 async def test_all_parties_rotate_all_their_keys_at_once_and_nobody_signs_by_hand(world: Shared) -> None:
     for name, home in world.homes.items():
         home.edit(key_of(name, generation=2, **AT_ONCE), governance_of(name, generation=2))
@@ -183,6 +188,7 @@ async def test_all_parties_rotate_all_their_keys_at_once_and_nobody_signs_by_han
     assert all(home.base.settled and not home.waiting() for home in world.homes.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["validator", "governance"])
 async def test_a_party_revokes_its_own_key_and_gets_another(world: Shared, kind: str) -> None:
     home = world["bo"]
@@ -201,6 +207,7 @@ def revoke(home: Party) -> str:
     return stolen
 
 
+@pytest.mark.slow
 async def test_parties_that_revoke_their_keys_at_once_keep_the_quorum(world: Shared) -> None:
     stolen = [revoke(home) for home in world.homes.values()]
     await world.rounds(30)
@@ -208,6 +215,7 @@ async def test_parties_that_revoke_their_keys_at_once_keep_the_quorum(world: Sha
     assert world.members == {name: [2] for name in AT_FIRST}
 
 
+@pytest.mark.slow
 async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_before_it_is_listed(world: Shared) -> None:
     world["bo"].edit(key_of("bo", generation=2, **AT_ONCE))
     first, keys = world["bo"].home.signers("bo-0")[1].key_id, [world[name].signer for name in ("ada", "bo", "cy")]
@@ -226,6 +234,7 @@ async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_befor
     assert [item.key_id for item in world.chain.current.revoked] == [first]
 
 
+@pytest.mark.slow
 async def test_what_a_person_has_signed_outlasts_a_revocation(world: Shared) -> None:
     world["ada"].sign(world.removing("di"))
     revoke(world["bo"])
@@ -237,6 +246,7 @@ async def test_what_a_person_has_signed_outlasts_a_revocation(world: Shared) -> 
     assert [home.waiting() for home in world.homes.values()] == [[]] * 4
 
 
+@pytest.mark.slow
 async def test_a_party_moves_and_the_others_dial_it_there_also_after_a_restart(world: Shared) -> None:
     world["cy"].edit(party("cy", port=4002))
     await world.rounds()
@@ -274,6 +284,7 @@ def hostile(world: Shared) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 async def test_homes_sign_nothing_by_themselves_that_concerns_more_than_who_asks(world: Shared) -> None:
     tried = hostile(world)
     for document in tried.values():
@@ -288,6 +299,7 @@ async def test_homes_sign_nothing_by_themselves_that_concerns_more_than_who_asks
     assert not world["bo"].waiting(), "nobody offers them any more"
 
 
+@pytest.mark.slow
 async def test_a_paused_home_signs_nothing(world: Shared) -> None:
     for name in ("cy", "di"):
         world[name].edit(party(name, paused=True))
@@ -351,6 +363,7 @@ async def test_people_are_told_once_who_has_to_sign_and_not_to_sign_again(world:
     assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
 
 
+@pytest.mark.slow
 async def test_a_party_that_was_removed_is_told_so(world: Shared) -> None:
     draft = world.removing("di")
     for name in ("ada", "bo", "cy"):
@@ -359,6 +372,7 @@ async def test_a_party_that_was_removed_is_told_so(world: Shared) -> None:
     assert "the others have removed this party" in world["di"].condition("Progressing")[1]
 
 
+@pytest.mark.slow
 async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step(world: Shared) -> None:
     eve = world.join("eve")
     world.chain.behind.add("eve-0")
@@ -376,6 +390,7 @@ async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step
     assert all(home.base.settled and home.base.voting == 5 for home in world.homes.values())
 
 
+@pytest.mark.slow
 async def test_what_people_have_signed_outlasts_rotations_and_who_is_to_leave_cannot_void_it(world: Shared) -> None:
     world["ada"].sign(world.removing("di"))
     world["di"].edit(key_of("di", generation=2, **AT_ONCE))
@@ -394,6 +409,7 @@ async def test_what_people_have_signed_outlasts_rotations_and_who_is_to_leave_ca
     assert "take in a fourth party" in world["ada"].condition("FaultTolerant")[1]
 
 
+@pytest.mark.slow
 async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own_signature(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -415,6 +431,7 @@ async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own
     assert [len(draft.document.members) for draft in world["bo"].waiting()] == [4]
 
 
+@pytest.mark.slow
 async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> None:
     admission = world.admitting(world.join("eve").card())
     for make in (lambda: admission, lambda: world.removing("eve")):
@@ -434,6 +451,7 @@ def replacing(world: Shared, card: Any, *also: str) -> Any:
     return world.draft(DirectoryChanges(members=members, governance=keys))
 
 
+@pytest.mark.slow
 async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotating(world: Shared) -> None:
     new = world.join("new", party("di"))
     world["ada"].sign(replacing(world, new.card()))
@@ -449,6 +467,7 @@ async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotatin
     assert not world["ada"].waiting(), "it is done, and not carried over once more"
 
 
+@pytest.mark.slow
 async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -467,6 +486,7 @@ async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
     assert not new.waiting()
 
 
+@pytest.mark.slow
 async def test_a_change_of_weight_that_outlasts_a_rotation_brings_no_old_key_back(world: Shared) -> None:
     ada, *rest = world.chain.current.members
     world["bo"].sign(world.draft(DirectoryChanges(members=[dataclasses.replace(ada, weight=2), *rest])))
@@ -477,6 +497,7 @@ async def test_a_change_of_weight_that_outlasts_a_rotation_brings_no_old_key_bac
     assert world.members["ada-0"] == [2]
 
 
+@pytest.mark.slow
 async def test_a_document_that_too_few_sign_expires(world: Shared) -> None:
     world["ada"].sign(world.removing("di"))
     await world.rounds()
@@ -486,6 +507,7 @@ async def test_a_document_that_too_few_sign_expires(world: Shared) -> None:
     assert not any(home.waiting() for home in world.homes.values())
 
 
+@pytest.mark.slow
 async def test_another_validator_of_a_party_is_for_people_and_holds_up_no_rotation(world: Shared) -> None:
     world["ada"].edit(party("ada", 2), key_of("ada", generation=2, **AT_ONCE))
     await world.rounds(20)
@@ -525,6 +547,7 @@ async def test_of_a_node_of_an_earlier_release_its_connections_tell_who_is_there
     )
 
 
+@pytest.mark.slow
 async def test_a_validator_starts_anew_in_its_turn_and_not_while_another_is_away(world: Shared) -> None:
     ada, round_ms = world["ada"], 4 * PARTY_TURN_MS
     world.now_ms += round_ms - world.now_ms % round_ms
@@ -541,6 +564,7 @@ async def test_a_validator_starts_anew_in_its_turn_and_not_while_another_is_away
     assert ada.fleet.history == ["start ada-0", "stop ada-0", "start ada-0"]
 
 
+@pytest.mark.slow
 async def test_two_parties_never_begin_within_half_a_minute_however_their_clocks_differ(world: Shared) -> None:
     present, directory = list(AT_FIRST), world.chain.current
     seconds = range(2 * 4 * PARTY_TURN_MS // 1000)

@@ -364,6 +364,7 @@ EDITS: dict[str, tuple[int, dict[str, Any]]] = {
 """How many validators there are, and what is applied then."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", few_of(EDITS, 2))
 async def test_killed_before_or_after_any_write_it_arrives_at_the_same(edit: str) -> None:
     async def outcome(killed_at: float) -> tuple[Any, int]:

@@ -151,6 +151,7 @@ async def test_the_example_answers_each_message_also_over_a_restart_of_the_world
     await asyncio.gather(example, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_the_program_of_the_guide_shows_what_its_agent_does(
     node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

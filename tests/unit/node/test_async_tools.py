@@ -25,6 +25,7 @@ async def test_those_who_rest_wake_together_and_about_when_they_want_to(seconds:
     assert len(woken) <= 2
 
 
+@pytest.mark.slow
 async def test_who_hurries_sleeps_no_longer_than_it_wants_to() -> None:
     loop = asyncio.get_running_loop()
     began = loop.time()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from agentworld_core.consensus.events import WorkPending
 from agentworld_node.consensus import validator as validator_module
 from agentworld_node.consensus.validator import ConsensusInbox, ConsensusMessage
@@ -95,6 +97,7 @@ class TestWaiters:
         await both
         assert waiters.count == 0
 
+    @pytest.mark.slow
     async def test_more_than_the_limit_are_answered_at_once(self) -> None:
         waiters = Waiters(2)
         waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import ModuleCall
 from agentworld_node.late_sandbox import LateSandbox
@@ -22,6 +24,7 @@ def test_it_runs_modules_like_any_other(tmp_path: Path) -> None:
     assert sandbox.call(ModuleCall(artifact=artifact, entry="reduce", input=b"hello", limits=LIMITS)).output == b"hello"
 
 
+@pytest.mark.slow
 def test_a_node_is_imported_without_what_few_worlds_need() -> None:
     program = """
 import sys

@@ -28,6 +28,7 @@ async def test_what_waits_behind_leaving_has_a_receipt_and_nothing_counts_twice(
         assert len([event async for event in ada.events(1, kind="agent.left", agent="ada", follow=False)]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @needs_nodejs
 async def test_a_program_in_javascript_leaves_and_proves_that(node, tmp_path):

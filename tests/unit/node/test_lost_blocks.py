@@ -50,6 +50,7 @@ async def test_when_all_have_lost_their_blocks_nobody_votes_until_one_copy_is_ba
         assert {running.node.ledger.block_hash(1) for running in world.nodes.values()} == {known}
 
 
+@pytest.mark.slow
 async def test_nobody_votes_on_an_older_copy_until_the_height_that_is_known_says_so(tmp_path: Path) -> None:
     material = Material(tmp_path)
     async with memory_world(material) as world:
@@ -103,6 +104,7 @@ async def test_a_new_world_begins_at_once_and_one_lost_disk_is_filled_by_the_oth
         await world.commit("v3", registrations(1, prefix="b")[1])
 
 
+@pytest.mark.slow
 async def test_who_waits_for_many_blocks_keeps_no_note_of_each(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with memory_world(Material(tmp_path)) as world:
         await lose(world, "v3")

@@ -51,6 +51,7 @@ async def test_a_message_that_comes_while_the_group_ends_starts_nothing_and_rais
     assert began == []
 
 
+@pytest.mark.slow
 async def test_a_role_that_has_not_been_started_is_a_mistake() -> None:
     async def work() -> None: ...
 

@@ -201,6 +201,7 @@ async def test_of_an_unsigned_copy_only_keys_count_that_a_directory_names(bucket
     assert "heavy" not in harness.kube.names("Validator")
 
 
+@pytest.mark.slow
 async def test_members_that_people_had_made_come_back_as_the_directory_names_them(buckets: Buckets) -> None:
     before = await running(3, backup=BACKUP)
     before.apply("Validator", "extra", world="aurora", weight=2)
@@ -254,6 +255,7 @@ async def test_without_any_signed_copy_a_world_is_what_its_directory_says(bucket
     assert "no copy of the keys there is signed" in found.copy.ignored[0]
 
 
+@pytest.mark.slow
 async def test_another_world_of_the_same_name_is_taken_only_without_the_hash(buckets: Buckets) -> None:
     before, harness, _, genesis = await lost_world()
     other = await running(4, backup=BACKUP, storage={"snapshotInterval": 7})

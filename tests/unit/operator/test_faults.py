@@ -41,6 +41,7 @@ def is_done(harness: Harness) -> bool:
 BEGIN = pytest.mark.parametrize("begin", [rolled, brought_back])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of(range(4)))
 async def test_a_restore_takes_lists_of_a_moment_ago(seed: int) -> None:
     harness = await brought_back()

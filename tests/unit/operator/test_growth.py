@@ -112,6 +112,7 @@ async def test_without_a_limit_no_volume_grows_and_nobody_is_told() -> None:
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})

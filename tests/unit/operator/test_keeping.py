@@ -52,6 +52,7 @@ async def test_an_identity_that_a_person_has_made_is_kept_too() -> None:
     assert opened(harness).identities["own"].seed == mine.seed
 
 
+@pytest.mark.slow
 async def test_how_far_the_copy_is_gets_known_soon_but_not_with_each_block() -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     assert "bucketTime" not in harness.world["storage"]
@@ -100,6 +101,7 @@ async def test_settings_that_cannot_be_read_are_written_again(text: str) -> None
     assert opened(harness).identities.keys() == {"aurora-0", "aurora-1"}
 
 
+@pytest.mark.slow
 async def test_a_damaged_identity_is_named_and_all_else_is_kept() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     harness.kube.merge("Secret", "aurora-1-identity", {"data": {"identity.pem": "YWJj"}})

@@ -181,6 +181,7 @@ async def much_to_sign() -> Harness:
     return harness
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begin", [a_new_world, much_to_sign])
 async def test_a_leader_that_was_frozen_at_any_moment_of_a_pass_changes_nothing_when_it_returns(begin: Any) -> None:
     looks, passes = 0, 0

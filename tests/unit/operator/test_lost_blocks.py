@@ -90,6 +90,7 @@ def older_volume(harness: Harness, height: int) -> None:
     harness.nodes.slow_sync, harness.nodes.height = [], height
 
 
+@pytest.mark.slow
 async def test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_person_says_so() -> None:
     harness = await with_blocks()
     lose_all(harness)
@@ -119,6 +120,7 @@ async def test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_per
     assert "agentworld.dev/continue-at" not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
 
 
+@pytest.mark.slow
 async def test_while_blocks_are_made_the_height_is_noted_for_nodes_that_start_alone() -> None:
     harness = await with_blocks()
     noted = told(harness)
@@ -131,6 +133,7 @@ async def test_while_blocks_are_made_the_height_is_noted_for_nodes_that_start_al
     assert told(harness) == 911
 
 
+@pytest.mark.slow
 async def test_the_height_is_not_noted_for_a_validator_that_is_not_to_start() -> None:
     harness = await with_blocks()
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
@@ -144,6 +147,7 @@ async def test_the_height_is_not_noted_for_a_validator_that_is_not_to_start() ->
     assert told(harness) == 511
 
 
+@pytest.mark.slow
 async def test_what_the_manual_says_begins_a_new_world_under_another_genesis() -> None:
     """``kubectl delete aw aurora``, ``kubectl delete secret,configmap,pvc -l …``, and the World once more."""
     harness = await with_blocks()

@@ -122,6 +122,7 @@ async def test_who_may_not_leave_now_is_told_with_the_way_out() -> None:
     assert "aurora-3" in harness.kube.names("Pod")
 
 
+@pytest.mark.slow
 async def test_a_world_shrinks_step_by_step_and_force_counts_once() -> None:
     harness = await running(5)
     harness.apply("World", "aurora", validators={"replicas": 1})
@@ -484,6 +485,7 @@ async def rotated_away(harness: Harness, *keys: str) -> Harness:
     return before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pods", few_of(["run on", "restart"]))
 async def test_keys_that_etcd_forgot_are_named_and_replaced_while_the_pods_that_have_them_run(pods: str) -> None:
     harness = await running(2)
@@ -690,6 +692,7 @@ async def test_a_revocation_that_has_to_wait_says_why() -> None:
     assert harness.condition("World", "aurora", "RevocationsConverged") == ("True", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_a_forced_revocation_counts_once_and_for_nodes_that_come_back() -> None:
     harness = await running(4)
     name = "aurora-governance"

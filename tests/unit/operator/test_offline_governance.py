@@ -135,6 +135,7 @@ async def test_a_directory_waits_for_two_signatures_that_are_given_apart() -> No
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_a_revocation_waits_for_two_signatures() -> None:
     harness = await running()
     revoked = [{"keyId": EVE.key_id, "reason": "stolen"}]

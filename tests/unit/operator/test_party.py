@@ -274,6 +274,7 @@ async def test_a_newcomer_follows_and_votes_once_its_card_is_admitted() -> None:
     assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("Ready", "5/5")
 
 
+@pytest.mark.slow
 async def test_a_deleted_validator_runs_on_and_says_whose_signatures_it_waits_for() -> None:
     harness = await founder(2, (*OTHERS, "zoe"))
     harness.apply("World", "aurora", validators={"replicas": 1})
@@ -314,6 +315,7 @@ async def test_no_budget_blocks_drains_for_ever_where_every_party_is_needed() ->
     assert (harness.world["phase"], harness.kube.names("PodDisruptionBudget")) == ("Ready", [])
 
 
+@pytest.mark.slow
 async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_there() -> None:
     harness = await founder()
     turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)  # of the second of four parties

@@ -87,6 +87,7 @@ async def test_a_controller_brings_a_world_up_from_one_watch_event_and_the_nodes
     assert driver.failure() is None
 
 
+@pytest.mark.slow
 async def test_a_busy_world_writes_one_status_in_ten_seconds_and_what_matters_at_once() -> None:
     harness = await running(4)
     harness.nodes.commit()

@@ -107,6 +107,7 @@ def open_ports(harness: Harness) -> set[int]:
     return {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
 
 
+@pytest.mark.slow
 async def test_a_changed_port_counts_for_each_validator_when_its_pod_is_replaced() -> None:
     harness = await running()
     harness.apply("World", "aurora", network={"port": 5001}, updateStrategy={"type": "OnDelete"})
@@ -134,6 +135,7 @@ async def test_a_pod_that_is_lost_while_the_world_is_paused_is_not_called_starti
     assert "spec.paused" in harness.message("Validator", "aurora-1", "Ready")
 
 
+@pytest.mark.slow
 async def test_a_world_moves_to_another_storage_class_without_a_pause() -> None:
     harness = await running()
     fast = [f"fast-{n}" for n in range(4)]

@@ -165,6 +165,7 @@ async def test_a_long_queue_is_no_standstill_while_work_is_done() -> None:
         assert queue.stalled() == 600
 
 
+@pytest.mark.slow
 async def test_one_key_whose_work_never_ends_is_a_standstill_once_it_is_asked_for_again() -> None:
     clock, begun = Clock(), asyncio.Event()
 

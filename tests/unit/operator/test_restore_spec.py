@@ -206,6 +206,7 @@ async def test_validators_that_people_had_made_come_back_too(buckets: Buckets) -
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
 async def test_an_operator_that_is_killed_goes_on(buckets: Buckets, *, before: bool) -> None:
     lost, calm, _, genesis = await lost_world()
@@ -273,6 +274,7 @@ async def test_a_governance_key_that_a_person_has_brought_signs_by_itself(bucket
     assert "aurora-restored" not in harness.kube.names("Secret")
 
 
+@pytest.mark.slow
 async def test_keys_that_are_there_are_not_replaced(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))

@@ -114,6 +114,7 @@ async def test_a_world_that_has_begun_anew_says_that_the_restored_one_came_too_l
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_nobody_judges_or_signs_by_the_genesis_before_the_blocks_are_there() -> None:
     """The nodes begin with the members of the genesis, and the world has had others since."""
     before = await running(4, backup=BACKUP)

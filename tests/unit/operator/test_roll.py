@@ -111,6 +111,7 @@ async def test_an_identity_that_a_person_brings_replaces_that_validator_alone() 
     assert progress(harness) == ("False", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_a_bad_image_ends_at_the_gateway_and_costs_no_vote() -> None:
     harness = await running(4)
     harness.nodes.bad_images = ["node:2"]
@@ -135,6 +136,7 @@ async def test_validators_wait_for_a_gateway_that_kubernetes_has_yet_to_replace(
     assert images(harness) == ["node:1"] * 4
 
 
+@pytest.mark.slow
 async def test_nodes_of_an_older_release_that_do_not_say_their_identity_are_rolled_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -145,6 +147,7 @@ async def test_nodes_of_an_older_release_that_do_not_say_their_identity_are_roll
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
 
 
+@pytest.mark.slow
 async def test_an_operator_that_reaches_no_validator_replaces_none() -> None:
     harness = await running(4)
     harness.nodes.unreachable = list(harness.nodes.nodes)
@@ -249,6 +252,7 @@ async def test_a_restart_that_a_person_asks_for_is_done_once() -> None:
     assert harness.nodes.restarts.count("aurora-gateway-0") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "says", "free"),
     [
@@ -290,6 +294,7 @@ async def test_what_does_not_run_is_put_right_while_a_roll_is_held() -> None:
     assert (gateway(harness), progress(harness)[1]) == ("node:2", "AsExpected")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noted", [True, False])
 async def test_another_default_image_waits_for_the_turn_of_the_world(noted: bool) -> None:
     harness = await running(4)
@@ -360,6 +365,7 @@ async def test_a_sidecar_that_comes_first_is_not_taken_for_the_node() -> None:
     assert watch.replaced == [], "only the default image differs, and it is the turn of others"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("replicas", "waits"), [(4, True), (7, False)])
 async def test_who_is_suspended_counts_as_away_where_the_quorum_needs_the_others(*, replicas: int, waits: bool) -> None:
     harness = await running(replicas)
@@ -388,6 +394,7 @@ async def test_a_world_that_a_suspended_validator_holds_up_leaves_its_turn_to_ot
     assert all(harness.context.turns.take(name, now_ms=harness.now_ms) for name in "abc")
 
 
+@pytest.mark.slow
 async def test_the_next_one_waits_until_those_before_have_found_each_other() -> None:
     harness = await running(4)
     harness.nodes.strangers = [{"aurora-1", "aurora-2"}]
@@ -424,6 +431,7 @@ async def test_who_could_not_come_back_to_its_volume_is_kept(replicas: int) -> N
     assert not [name for name in harness.kube.names("Pod") if name.endswith("canary")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
 async def test_an_image_that_nobody_has_run_costs_no_vote_without_a_gateway_either(replicas: int) -> None:
     harness = await running(replicas, gateway={"replicas": 0})
@@ -438,6 +446,7 @@ async def test_an_image_that_nobody_has_run_costs_no_vote_without_a_gateway_eith
     assert (sorted(watch.replaced), progress(harness)[1]) == (NAMES[:replicas], "AsExpected")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
 async def test_without_room_for_one_more_pod_nobody_is_replaced_whom_the_quorum_needs(replicas: int) -> None:
     harness = await running(replicas, gateway={"replicas": 0})
@@ -456,6 +465,7 @@ async def test_without_room_for_one_more_pod_nobody_is_replaced_whom_the_quorum_
     assert progress(harness)[1] == "AsExpected"
 
 
+@pytest.mark.slow
 async def test_a_roll_waits_for_validators_that_the_same_edit_adds() -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3"]
@@ -468,6 +478,7 @@ async def test_a_roll_waits_for_validators_that_the_same_edit_adds() -> None:
     assert (sorted(watch.replaced), watch.fewest) == (NAMES, 3)
 
 
+@pytest.mark.slow
 async def test_a_roll_waits_also_when_fewer_are_to_join_than_before() -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3", "aurora-4"]
@@ -481,6 +492,7 @@ async def test_a_roll_waits_also_when_fewer_are_to_join_than_before() -> None:
     assert (watch.fewest, progress(harness)[1]) == (3, "AsExpected")
 
 
+@pytest.mark.slow
 async def test_a_world_that_can_lack_one_does_not_wait_for_another() -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
@@ -502,6 +514,7 @@ async def test_with_a_full_quota_a_gateway_goes_first_where_others_answer(gatewa
     assert "room for one pod more than the World has" in harness.message("World", "aurora", "Degraded")
 
 
+@pytest.mark.slow
 async def test_an_ordinary_roll_is_no_trouble_unless_somebody_does_not_come_back() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -538,6 +551,7 @@ async def test_a_wrong_image_in_the_middle_of_a_roll_leaves_the_validator_that_s
     assert (len(harness.nodes.nodes), watch.replaced) == (4, ["aurora-1"])
 
 
+@pytest.mark.slow
 async def test_the_only_validator_is_replaced_without_a_word_of_a_lost_quorum() -> None:
     harness = await running(1)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})

@@ -39,6 +39,7 @@ async def test_blocks_that_are_on_volumes_alone_are_named(monkeypatch: pytest.Mo
     assert "the blocks after 8 are on the volumes" in harness.message("World", "aurora", "Degraded")
 
 
+@pytest.mark.slow
 async def test_a_bucket_that_only_nodes_reach_is_no_trouble(monkeypatch: pytest.MonkeyPatch) -> None:
     def away(*_: object) -> None:
         raise NotAvailable("cannot be reached")

@@ -209,6 +209,7 @@ async def test_a_lease_that_was_deleted_is_told_when_it_is_made_again() -> None:
     ]
 
 
+@pytest.mark.slow
 async def test_a_validator_joins_by_the_directory_in_force_whatever_its_node_says() -> None:
     harness = await running(4)
     assert harness.events("ValidatorJoined")

@@ -23,6 +23,7 @@ def volumes(harness: Harness) -> dict[str, str]:
     return {name: harness.kube.read("PersistentVolumeClaim", name)["metadata"]["uid"] for name in names}
 
 
+@pytest.mark.slow
 async def test_a_validator_begins_elsewhere_when_its_machine_stays_away() -> None:
     harness = await running(4)
     before = volumes(harness)

@@ -105,6 +105,7 @@ async def test_the_lease_that_an_older_operator_made_for_each_validator_goes_and
     assert harness.condition("World", "aurora", "Progressing")[0] == "False"
 
 
+@pytest.mark.slow
 async def test_while_blocks_are_committed_only_statuses_are_written_one_in_ten_seconds() -> None:
     harness = await running(4)
     harness.nodes.commit()  # of the first one a note is made
@@ -744,6 +745,7 @@ async def test_no_node_is_believed_that_another_one_voted_twice() -> None:
     assert harness.events("Equivocation") == []
 
 
+@pytest.mark.slow
 async def test_an_identity_that_a_person_brought_is_used() -> None:
     from agentworld_core.ids import peer_id_of
     from agentworld_core.signing import Ed25519Signer

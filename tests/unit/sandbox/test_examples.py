@@ -357,6 +357,7 @@ def test_the_market_refuses_and_changes_nothing(kind: str, payload: Any, actor: 
     assert market.books() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_coin_and_no_good_is_made_or_lost(seed: int) -> None:
     print(f"seed {seed}")
@@ -412,6 +413,7 @@ def test_a_purse_in_typescript_knows_who_is_near_and_who_has_most() -> None:
             ada.act("purse.pay", **payload)
 
 
+@pytest.mark.slow
 def test_the_ten_richest_of_many_are_read_in_pages() -> None:
     world = World([FOLDER / "typescript" / "purse.wasm"])
     bank, *others = world.agents(["bank", *(f"agent-{number:03}" for number in range(100))], 7, 7)

@@ -165,6 +165,7 @@ def _payload(kind, dice):
     return {"to": f"a{dice.randrange(10)}"} if kind in ("town.give", "town.expel") else {}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("with_and_without_native")
 def test_a_key_that_is_nearly_that_of_an_agent_is_nobodys_and_hides_nobody(tmp_path):
     (script := tmp_path / "town.py").write_text(

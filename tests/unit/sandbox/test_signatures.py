@@ -88,6 +88,7 @@ def lake(file):
         yield importlib.import_module("typed_lake")
 
 
+@pytest.mark.slow
 def test_a_module_says_what_it_takes_emits_and_keeps(described):
     nets = {"type": "integer", "minimum": 1, "maximum": 10, "description": "how many nets the boat casts"}
     assert described["about"] == "A lake for everybody."
@@ -105,6 +106,7 @@ def test_a_module_says_what_it_takes_emits_and_keeps(described):
     assert all(take_payload(one, kind) for kind, one in (described["actions"] | described["events"]).items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
 def test_a_rule_gets_its_fields_or_the_action_is_refused_in_a_sentence(file, native):
     ada = World([file], native=native).agent("ada")
@@ -189,6 +191,7 @@ def payloads(most):
     )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(payloads(8))
 def test_a_payload_is_taken_if_and_only_if_it_passes_the_schema(described, payload):
@@ -196,6 +199,7 @@ def test_a_payload_is_taken_if_and_only_if_it_passes_the_schema(described, paylo
     assert Draft202012Validator(schema).is_valid(payload) == (not refusal("lake.sail", schema, payload))
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(payloads(7))
 def test_a_test_and_a_world_take_the_same(lake, described, payload):

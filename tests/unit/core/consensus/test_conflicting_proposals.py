@@ -89,6 +89,7 @@ def test_what_proves_nothing_is_refused(proof: Equivocation, kind: type[AgentWor
         check_equivocation(proof, FOUR)
 
 
+@pytest.mark.slow
 def test_anything_but_votes_and_proposals_has_no_encoding() -> None:
     with pytest.raises(MalformedEncoding) as refused:
         encode(Equivocation(ONE, ONE))  # type: ignore[arg-type]

@@ -148,6 +148,7 @@ class TestFile:
             check_evidence_file(file)
         assert refused.value.field == field
 
+    @pytest.mark.slow
     def test_another_genesis_than_the_trusted_one_is_refused(self) -> None:
         file = EvidenceFile(genesis=GENESIS, directories=(), evidence=proof())
         with pytest.raises(HashMismatch):

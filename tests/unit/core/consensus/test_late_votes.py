@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from agentworld_core.consensus.equivocation import check_equivocation
 from agentworld_core.consensus.equivocation import offender_of as culprit
 from agentworld_core.consensus.events import (
@@ -115,6 +117,7 @@ class TestPatience:
         bench.hear(*(vote(name, R(5, 0), PREVOTE, None) for name in "cd"))
         assert self.wait(bench.effects) == timeouts.propose(0)
 
+    @pytest.mark.slow
     def test_a_decided_height_ends_it(self) -> None:
         bench, timeouts = Bench(), Timeouts()
         bench.give(LeaseObserved(2, "c"))

@@ -313,6 +313,7 @@ class TestWorld:
     def test_half_is_no_stall(self) -> None:
         assert world_verdict([(5, "a", self.STUCK), (5, "b", self.IDLE)]) == self.IDLE
 
+    @pytest.mark.slow
     def test_while_all_lack_blocks_none_is_being_decided(self) -> None:
         behind = verdict(ConsensusSnapshot(view=None, behind="it has no block"))
         assert (behind.state, "it has no block" in behind.message) == (words.CATCHING_UP, True)

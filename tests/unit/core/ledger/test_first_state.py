@@ -273,6 +273,7 @@ def test_a_state_that_is_not_what_it_says_begins_no_world(
         check_genesis(another(change(state_of(chain.state))))
 
 
+@pytest.mark.slow
 def test_a_state_and_the_rules_that_name_it_come_together_and_the_state_last(chain: Chain) -> None:
     genesis = another(state_of(chain.state), genesis_module(document(), CODE))
     modules, state = split_modules(genesis.modules)

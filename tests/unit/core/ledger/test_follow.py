@@ -48,6 +48,7 @@ def test_without_a_quorum_a_head_proves_nothing():
         check_head(make_head(few), CHAIN.state.directory_at(6))
 
 
+@pytest.mark.slow
 def test_a_certificate_of_another_world_is_refused():
     block = resign(dataclasses.replace(NEXT.block, world_id="borealis"), "a")
     head = make_head(BlockBundle(block=block, batch=NEXT.batch, certificate=make_certificate(block)))

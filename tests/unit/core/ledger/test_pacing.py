@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
+
 from agentworld_core.ledger.assembly import Failure
 from agentworld_core.ledger.deadline import TARGET_MS, DeadlineExceeded
 from agentworld_core.ledger.pacing import SLOW_FOR_MS, STEP_DOWN_INTERVAL_MS, BlockSizer, SlowLeaderDetector
@@ -59,6 +61,7 @@ def test_a_leader_with_a_broken_sandbox_steps_down_immediately() -> None:
     assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=1, cpu_ms=1, error=SandboxFault("no memory")) == [0]
 
 
+@pytest.mark.slow
 def test_a_busy_leader_and_one_with_rare_or_short_delays_stay() -> None:
     assert step_downs(every_ms=1000, until_ms=400_000, wall_ms=900, cpu_ms=800) == []
     assert step_downs(every_ms=60_000, until_ms=4_000_000, wall_ms=900, cpu_ms=10) == []

@@ -432,6 +432,7 @@ class TestCertificate:
         assert refused(bundle).field == "certificate.votes"
 
 
+@pytest.mark.slow
 def test_the_messages_are_what_the_tests_change():
     assert {type(RIGHT.block), type(RIGHT.batch), type(RIGHT.certificate)} == {
         WorldBlock,

@@ -261,6 +261,7 @@ def test_a_lease_that_was_given_to_a_validator_by_hand_begins_a_term_of_its_own(
     assert (a.view(103), a.is_held(103)) == ((2, "b"), False)
 
 
+@pytest.mark.slow
 def test_a_lease_that_was_taken_away_by_hand_goes_on_in_a_higher_term() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     turn(a, store, 100)

@@ -54,6 +54,7 @@ def test_too_few_signers_are_refused() -> None:
         sign_genesis(genesis_of(plan), [signer("stranger")])
 
 
+@pytest.mark.slow
 def test_a_missing_identity_or_governance_key_or_a_problem_stops_it() -> None:
     plan = plan_world(world(), [], [])
     with pytest.raises(InvalidField, match="aurora-0"):

@@ -256,6 +256,7 @@ def test_the_events_alone_rebuild_the_state_and_no_action_succeeds_twice(batches
     assert {event.kind for event in world.events} <= set(EVENT_KINDS)
 
 
+@pytest.mark.slow
 @given(st.lists(ACTIONS, max_size=8), st.lists(ACTIONS, max_size=8))
 def test_a_step_is_a_function_of_state_and_input(before, batch):
     worlds = [World(), World()]
@@ -303,6 +304,7 @@ def test_a_gap_in_the_journal_is_refused():
         apply_event(draft, world.events[2])
 
 
+@pytest.mark.slow
 def test_a_tree_without_counters_is_no_world():
     with pytest.raises(MalformedEncoding):
         read_meta(a_world_of("ada").tree.update({b"meta": None}))

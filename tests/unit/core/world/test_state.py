@@ -39,6 +39,7 @@ RECORDS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(RECORDS)
 def test_every_record_has_one_deterministic_encoding_and_reads_back(record):
     encoded = record.encode()

@@ -53,6 +53,7 @@ def numbered(count: int, *, start: int = 0) -> dict[bytes, bytes]:
     return {b"agent/%06d" % number: b"value-%d" % number * 10 for number in range(start, start + count)}
 
 
+@pytest.mark.slow
 @given(CONTENTS, st.randoms(use_true_random=False))
 def test_the_same_content_by_any_order_of_edits_has_the_same_root(contents, chance):
     straight = Tree.of(contents)
@@ -71,6 +72,7 @@ def test_the_same_content_by_any_order_of_edits_has_the_same_root(contents, chan
     assert tree.root == straight.root
 
 
+@pytest.mark.slow
 @given(CONTENTS, CONTENTS)
 def test_an_update_is_what_the_same_edits_of_a_dict_are(before, changes):
     edits: dict[bytes, bytes | None] = {key: None if len(value) < 20 else value for key, value in changes.items()}
@@ -98,6 +100,7 @@ SPLITTING = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(SPLITTING)
 def test_every_edit_ends_at_the_one_tree_of_its_content(edits):
     tree = Tree.empty()
@@ -109,6 +112,7 @@ def test_every_edit_ends_at_the_one_tree_of_its_content(edits):
     assert dict(tree.items()) == contents
 
 
+@pytest.mark.slow
 @given(SPLITTING, SPLITTING)
 def test_two_trees_differ_where_their_contents_do(edits, others):
     one, other = Tree.empty(), Tree.empty()
@@ -139,12 +143,14 @@ def test_different_content_has_a_different_root(contents):
         assert tree.update({key: None}).root != tree.root
 
 
+@pytest.mark.slow
 @given(CONTENTS, st.binary(max_size=4) | st.text("ab/", max_size=5).map(str.encode))
 def test_items_yields_what_begins_with_the_prefix_in_order(contents, prefix):
     expected = sorted((key, value) for key, value in contents.items() if key.startswith(prefix))
     assert list(Tree.of(contents).items(prefix)) == expected
 
 
+@pytest.mark.slow
 @given(CONTENTS, st.data())
 def test_items_go_on_behind_a_key_that_is_there_or_not(contents, data):
     tree = Tree.of(contents)

@@ -28,6 +28,7 @@ def test_a_proof_says_what_the_tree_says(contents, other):
         assert verify_proof(tree.root, key, proof) == contents.get(key)
 
 
+@pytest.mark.slow
 @given(CONTENTS.filter(bool), st.data())
 def test_a_proof_changed_in_any_byte_is_refused(contents, data):
     tree = Tree.of(contents)
@@ -39,6 +40,7 @@ def test_a_proof_changed_in_any_byte_is_refused(contents, data):
         verify_proof(tree.root, key, decode(StateProof, changed))
 
 
+@pytest.mark.slow
 @given(CONTENTS, CONTENTS, KEYS)
 def test_a_proof_of_one_state_proves_nothing_of_another(contents, others, key):
     one, other = Tree.of(contents), Tree.of(others)
@@ -78,6 +80,7 @@ def test_a_node_that_is_no_tree_node_is_refused():
         verify_proof(content_id(b"\x80"), b"a", StateProof(nodes=(b"\x80",)))
 
 
+@pytest.mark.slow
 def test_proofs_are_short():
     tree = Tree.of({b"agent/%06d" % number: b"value-%d" % number * 10 for number in range(20_000)})
     assert len(encode(tree.prove(b"agent/012345"))) < 8 * 1024

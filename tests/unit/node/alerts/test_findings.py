@@ -242,6 +242,7 @@ def test_nothing_is_over_because_this_node_cannot_judge_it(parts: Parts) -> None
     assert ends == [], "without a quorum nobody compares, and with a full disk this node may be behind"
 
 
+@pytest.mark.slow
 def test_a_shorter_interval_makes_no_comparison_overdue_at_once(parts: Parts) -> None:
     parts.compare(v1="in_sync")
     assert parts.pass_time(50) == []

@@ -155,6 +155,7 @@ async def test_the_advisor_makes_runs_larger_while_much_waits(start: Start) -> N
     assert state.decision == "3 a run, streak 3: 40 alerts and letters wait"
 
 
+@pytest.mark.slow
 async def test_gateways_raise_no_alerts(alone: MemoryWorld) -> None:
     (gateway,) = await alone.start("g0")
     async with gateway.client(patience=0) as client:

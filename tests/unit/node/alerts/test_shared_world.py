@@ -44,6 +44,7 @@ def told(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
     return {subject: item.alert for subject, item in world.nodes[name].node.alerts.delivery.open.items()}
 
 
+@pytest.mark.slow
 async def test_each_party_hears_of_the_quorum_and_of_its_own_absent_validators_alone(world: MemoryWorld) -> None:
     quorum = (WORLD, "quorum_at_risk")
     await world.nodes.pop("b-1").stop()

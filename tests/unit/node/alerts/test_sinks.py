@@ -284,6 +284,7 @@ async def test_alerts_go_through_a_proxy_and_its_password_is_not_told(
     assert "GEHEIM" not in (await refusal("http://hooks.invalid/hook")).message
 
 
+@pytest.mark.slow
 async def test_this_machine_is_asked_without_a_proxy(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     await send("alertmanager", receiver.url)

@@ -400,6 +400,7 @@ async def test_headers_that_mean_nothing_are_let_be(port: int) -> None:
         assert status == 200
 
 
+@pytest.mark.slow
 async def test_a_place_to_resume_at_that_is_none_is_refused(port: int) -> None:
     """To begin at the head instead would pass over events in silence."""
     for last in ("-1", "x", "1.5", "9" * 19, "9" * 400, "\x80"):

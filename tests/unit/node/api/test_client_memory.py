@@ -122,6 +122,7 @@ def evictions(node: RunningNode) -> int:
     return node.server.connections.evictions.total()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize(
     ("path", "accept"),
@@ -241,6 +242,7 @@ async def test_unfinished_and_oversized_requests_are_bounded(
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
 
 
+@pytest.mark.slow
 async def test_an_idle_connection_keeps_neither_its_body_nor_its_response(http: Http, clients: Clients) -> None:
     await commit_objects(http)
     large_request = post(bytes(MIB // 2))
@@ -292,6 +294,7 @@ async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
     assert len(node.node.ledger._recent) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 async def test_guests_that_read_nothing_do_not_fill_the_share_proxy(
     http: Http, node: RunningNode, clients: Clients
@@ -311,6 +314,7 @@ async def test_guests_that_read_nothing_do_not_fill_the_share_proxy(
         await door.close()
 
 
+@pytest.mark.slow
 async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
     ada = agent("ada")
     actions = [ada.act("agent.register", {"position": [0, 0]})]

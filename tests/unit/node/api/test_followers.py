@@ -65,6 +65,7 @@ def chain() -> Chain:
     return made
 
 
+@pytest.mark.slow
 async def test_found_events_are_those_of_reading_all(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 30)

@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from agentworld_node.api.page import FOLDER
 from tests.prerequisites import needs_nodejs
@@ -54,6 +55,7 @@ async def test_a_node_without_a_state_says_what_it_is(alone: MemoryWorld) -> Non
         assert "g0 is no gateway of the world aurora" in await response.text()
 
 
+@pytest.mark.slow
 @needs_nodejs
 def test_the_scripts_speak_the_wire_and_follow_a_world(tmp_path: Path) -> None:
     shutil.copytree(FOLDER, tmp_path / "page")

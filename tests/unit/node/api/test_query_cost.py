@@ -55,6 +55,7 @@ KEYS = st.text("abq", min_size=1, max_size=4).map(str.encode)
 STATES = st.dictionaries(KEYS, st.sampled_from([encode_value(1), encode_value("x" * 1500), encode_value("y" * 1500)]))
 
 
+@pytest.mark.slow
 @given(STATES, STATES, st.text("abq", max_size=2), st.text("abq", max_size=3))
 def test_a_page_has_the_differences_in_its_range(
     earlier: dict[bytes, bytes], changes: dict[bytes, bytes], prefix: str, after: str

@@ -64,6 +64,7 @@ async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
         yield node
 
 
+@pytest.mark.slow
 async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
     async with town.client() as client:
         everybody = await client.rows("town", "players")
@@ -77,6 +78,7 @@ async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
             assert (await inspector.state(f"row/town/players/{name}"))["value"] == {"gold": len(name)}
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 @needs_nodejs
 async def test_the_client_for_javascript_reads_and_proves_the_same(town: RunningNode, tmp_path: Path) -> None:
@@ -112,6 +114,7 @@ async def told(town: RunningNode, *words: str) -> Any:
     return await asyncio.to_thread(both)
 
 
+@pytest.mark.slow
 async def test_a_command_lists_tables_and_their_rows(town: RunningNode) -> None:
     found, _ = await told(town)
     assert found["tables"] == [{"module": "town", "table": "players", "rows": 303}]
@@ -148,6 +151,7 @@ async def test_a_world_says_what_can_be_done_in_it(town: RunningNode) -> None:
     assert json.loads(await shown("--help", "town.join", "-o", "json"))["town"] == module["actions"]["town.join"]
 
 
+@pytest.mark.slow
 async def test_the_description_is_built_again_only_for_other_modules(
     town: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -739,6 +739,7 @@ class TestDocument:
         assert "division" not in body["error"]["message"]
         assert "ZeroDivisionError" in caplog.text
 
+    @pytest.mark.slow
     async def test_an_action_can_be_signed_with_what_the_documents_say(self) -> None:
         """The JSON form of an action decodes to the very action."""
         action = agent("ada").act("agent.register", {"position": [0, 0]})

@@ -33,6 +33,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.slow
 async def test_the_programs_of_the_guide_act_in_one_world(node: RunningNode, tmp_path: Path) -> None:
     programs = re.findall(r"```js\n(import .+?)```", (ROOT / CLIENT / "README.md").read_text(), re.DOTALL)
     printed = [await run(tmp_path, program.replace("http://127.0.0.1:8080", node.url)) for program in programs]
@@ -50,6 +51,7 @@ async def test_the_package_has_its_file_without_a_script(tmp_path: Path) -> None
     assert made == (ROOT / CLIENT / "agentworld.js").read_text(), "run `node clients/typescript/build.js`"
 
 
+@pytest.mark.slow
 async def test_nothing_is_proved_from_another_genesis(node: RunningNode, tmp_path: Path) -> None:
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         await ada.register()
@@ -98,6 +100,7 @@ await ivy.act("agent.move", {{ to: [1, 1] }}).catch((error) => {{
     assert await run(tmp_path, program) == (0, "true unauthorized\n")
 
 
+@pytest.mark.slow
 async def test_what_an_agent_does_counts_in_this_order(node: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ Agent, get, makeKey }} from "agent-world";

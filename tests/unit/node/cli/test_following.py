@@ -50,5 +50,6 @@ def test_events_are_told_in_words_or_as_they_are(kind: str, payload: Any, says: 
     assert sentence({"kind": kind, "payload": payload}) == says
 
 
+@pytest.mark.slow
 def test_only_events_that_there_are_have_words() -> None:
     assert {*(kind.split()[0] for kind in SENTENCES), *_COLOURS, *UNTOLD} <= set(EVENT_KINDS)

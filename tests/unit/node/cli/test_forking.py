@@ -43,6 +43,7 @@ def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_the_folder_has_all_that_a_world_begins_with(archive: Path, tmp_path: Path) -> None:
     folder = tmp_path / "test"
     (tmp_path / "lake.py").write_text(RULES)
@@ -73,6 +74,7 @@ def test_the_folder_has_all_that_a_world_begins_with(archive: Path, tmp_path: Pa
     assert "not empty" in invoke("fork", "--as", "test", *words).stderr
 
 
+@pytest.mark.slow
 def test_rules_of_another_name_leave_the_old_ones_in_force_and_that_is_said(archive: Path, tmp_path: Path) -> None:
     (tmp_path / "lake.py").write_text(RULES)
     words = ["fork", "--source", archive, "--module"]
@@ -102,6 +104,7 @@ def test_a_world_that_starts_over_begins_with_the_same(archive: Path, tmp_path: 
     assert (tmp_path / "test" / "origin" / "aurora-3.state").exists()
 
 
+@pytest.mark.slow
 def test_both_futures_are_compared(archive: Path, tmp_path: Path) -> None:
     world = World(COUNTER, name="aurora", beat_ms=0)
     world.agent("ada").act("counter.add", by=5)

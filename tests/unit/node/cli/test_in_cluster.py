@@ -98,6 +98,7 @@ def world(name: str = "aurora", **status: Any) -> dict[str, Any]:
     return {"metadata": {"name": name}, "spec": {}, "status": status}
 
 
+@pytest.mark.slow
 async def test_status_says_what_the_operator_and_a_node_know(cluster: Cluster, node: RunningNode) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
@@ -251,6 +252,7 @@ def test_a_world_is_made_again_where_there_is_none_of_its_name(
     assert "name another namespace with -n" in refused.stderr
 
 
+@pytest.mark.slow
 def test_kubectl_finds_the_plugin() -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
     module, _, function = scripts["kubectl-agentworld"].partition(":")
@@ -310,6 +312,7 @@ def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
     return done
 
 
+@pytest.mark.slow
 async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, tmp_path: Path) -> None:
     harness = await parties.founder()
     assert "nothing waits" in sign(cluster, harness, tmp_path).output
@@ -326,6 +329,7 @@ async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, t
     assert harness.members == ["ada-0", "aurora-0", "bob-0"]
 
 
+@pytest.mark.slow
 async def test_founders_pass_the_genesis_round_and_each_hands_it_in(cluster: Cluster, tmp_path: Path) -> None:
     harness, file = await parties.with_card(), tmp_path / "genesis.cbor"
     draft = parties.unsigned_genesis(parties.own_card(harness), *map(parties.card, ("ada", "bob")))
@@ -341,6 +345,7 @@ async def test_founders_pass_the_genesis_round_and_each_hands_it_in(cluster: Clu
     assert harness.world["phase"] == "Ready"
 
 
+@pytest.mark.slow
 async def test_the_status_of_a_party_has_the_others(cluster: Cluster) -> None:
     harness = await parties.founder()
     harness.nodes.away = ["bob-0"]

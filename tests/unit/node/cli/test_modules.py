@@ -78,6 +78,7 @@ def pay(state, action):
 """
 
 
+@pytest.mark.slow
 def test_run_lets_rules_read_a_world_and_keeps_their_rows_there(tmp_path: Path) -> None:
     (rules := tmp_path / "town.py").write_text(TOWN)
     action = {"action_id": "a1", "actor_id": "ada", "kind": "town.pay", "payload": {}}
@@ -206,6 +207,7 @@ def test_the_hash_is_that_of_the_file() -> None:
     assert content_id((EXAMPLE / "counter.wasm").read_bytes()) in invoke("check", EXAMPLE / "counter.wasm").stdout
 
 
+@pytest.mark.slow
 def test_rules_in_python_are_built_where_a_genesis_looks_for_them(tmp_path: Path) -> None:
     script = tmp_path / "My lake.py"
     script.write_text('from agentworld import on\n\n@on("lake.fish")\ndef fish(state, action):\n    return 7\n')

@@ -23,6 +23,7 @@ def test_what_is_printed_can_be_copied_from_a_narrow_terminal(monkeypatch: pytes
     ]
 
 
+@pytest.mark.slow
 def test_a_long_cell_does_not_fill_the_other_rows_with_blanks() -> None:
     rows = output.rows_text(["Key", "What", "Height"], [["a", "x" * 400, 1], ["b", "moved", 2]]).plain.splitlines()
     assert rows == ["Key  What   Height", f"a    {'x' * 400}  1", "b    moved  2"]

@@ -244,6 +244,7 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 
 class TestOffersToNodes:
+    @pytest.mark.slow
     async def test_wrong_offers_are_counted_and_nothing_is_fetched(self, world: MemoryWorld) -> None:
         network = world.network("v3")
         await network.start()

@@ -149,6 +149,7 @@ def test_a_revoked_key_goes_with_its_file_and_the_end_of_a_rotation_is_no_proble
     assert [*keyring.folder.keys.signers] == [TWO.key_id]
 
 
+@pytest.mark.slow
 def test_a_missing_folder_is_no_keys_and_a_complaint(tmp_path: Path):
     folder = KeyFolder(tmp_path / "absent")
     assert folder.keys.signers == {}

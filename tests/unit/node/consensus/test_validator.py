@@ -382,6 +382,7 @@ class TestRestart:
             await eventually(lambda: world.writer() not in (None, "v0"), what="another writer")
             await world.commit("v3", [agents[0].act("agent.move", {"to": [0, 7]})])
 
+    @pytest.mark.slow
     async def test_the_head_that_a_node_tells_is_signed_and_certified(self, world: MemoryWorld) -> None:
         await world.commit("v0", registrations(1)[1])
         async with world.nodes["v0"].client() as client:

@@ -46,6 +46,7 @@ async def test_nothing_waits_for_other_executions(clock, wall_ms, cpu_ms):
         await asyncio.wait_for(clock.priority.wait_for_starved_executions(), PATIENCE)
 
 
+@pytest.mark.slow
 async def test_the_wait_ends_although_the_execution_continues(clock, monkeypatch):
     monkeypatch.setattr(priority, "MAX_WAIT_SECONDS", 0.01)
     with clock.priority.executing():

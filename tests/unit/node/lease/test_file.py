@@ -137,6 +137,7 @@ async def test_what_another_writes_is_noticed_once(path: Path) -> None:
             await watching.changed()
 
 
+@pytest.mark.slow
 async def test_a_folder_that_is_gone_is_no_change(tmp_path: Path) -> None:
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(2 * LOOK_SECONDS):

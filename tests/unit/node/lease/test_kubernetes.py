@@ -145,6 +145,7 @@ async def test_a_watch_that_is_refused_is_tried_again_and_told_once_until_it_has
     assert caplog.text.count("Lease l cannot be watched") == 2
 
 
+@pytest.mark.slow
 async def test_a_watch_that_was_stopped_tells_and_says_nothing_more(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

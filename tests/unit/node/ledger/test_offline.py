@@ -56,6 +56,7 @@ async def test_it_answers_for_the_blocks_that_are_there(tmp_path: Path) -> None:
     damaged.close()
 
 
+@pytest.mark.slow
 def test_a_folder_of_nobody_is_refused(tmp_path: Path) -> None:
     with pytest.raises(AgentWorldError, match="neither of a world nor of a node"):
         FolderSource(tmp_path)

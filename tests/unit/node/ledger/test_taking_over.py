@@ -170,6 +170,7 @@ class Life:
         return wrapped
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["behind", "pruned", pytest.param("whole", marks=pytest.mark.slow)])
 def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: dict[str, Path], name: str) -> None:
     with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
@@ -278,6 +279,7 @@ def rescued(path: Path) -> dict[str, object]:
         return contents(world)
 
 
+@pytest.mark.slow
 def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
     """Rows of blocks and receipts, and where blobs are, follow from the blobs."""
     with WorldFile.reading(world_file) as world:
@@ -300,6 +302,7 @@ def test_a_file_without_its_first_page_gives_nothing(world_file: Path) -> None:
     assert not rescued(world_file)["blobs"]
 
 
+@pytest.mark.slow
 def test_a_disk_without_room_for_the_new_file_costs_nothing(world_file: Path) -> None:
     with WorldFile(world_file) as world:
         world.insert("receipts", ((random.randbytes(32), 1, 1) for _ in range(20_000)))

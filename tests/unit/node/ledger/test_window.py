@@ -125,6 +125,7 @@ async def test_what_is_pinned_stays(tmp_path: Path, chain: Chain) -> None:
     assert (await asyncio.to_thread(check, tmp_path)).is_whole
 
 
+@pytest.mark.slow
 async def test_a_node_that_no_longer_stores_the_history_drops_it(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 30)

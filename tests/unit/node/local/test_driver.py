@@ -80,6 +80,7 @@ async def test_private_files_are_for_their_owner_alone(tmp_path: Path) -> None:
     assert modes(tmp_path / "w") == {"0o600"}
 
 
+@pytest.mark.slow
 async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_path: Path, clock: Clock) -> None:
     overlap: dict[str, Any] = {"rotation": {"overlap": "10s"}}
     machine = OneMachine(tmp_path, declared(world(4)))
@@ -423,6 +424,7 @@ async def test_a_deleted_folder_of_keys_costs_no_validator_its_key(tmp_path: Pat
     assert (await machine.settle()).problems == ()
 
 
+@pytest.mark.slow
 async def test_nothing_is_signed_before_the_blocks_of_a_restored_world_are_there(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(2)))
     await machine.settle()

@@ -59,6 +59,7 @@ async def test_a_world_is_where_it_was_when_it_starts_again(tmp_path: Path) -> N
         assert address.endswith(f":{gateway.http_port}"), "at a start the gateway gets the port"
 
 
+@pytest.mark.slow
 def test_two_nodes_that_an_earlier_release_gave_one_port_get_two(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1, gateway=GATEWAY)))
     for node_id in ("aurora-0", "aurora-gateway-0"):

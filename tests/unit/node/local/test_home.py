@@ -282,6 +282,7 @@ def test_processes_are_told_apart_by_when_they_began() -> None:
     assert start_time(2**22 + 1) is None
 
 
+@pytest.mark.slow
 def test_the_last_line_of_a_log_says_why_a_node_ended(tmp_path: Path) -> None:
     path = tmp_path / "log"
     assert last_line(path) == ""

@@ -141,6 +141,7 @@ def test_more_members_than_the_quorum_can_lose_are_refused_before_anything_is_ap
     assert apply(stuck, key(), directory=members), "what is refused already does not refuse other edits"
 
 
+@pytest.mark.slow
 def test_more_revoked_keys_than_a_directory_holds_are_refused_before_any_is_signed() -> None:
     def keys(first: int, last: int) -> list[dict[str, Any]]:
         parts = [range(start, min(start + 256, last)) for start in range(first, last, 256)]

@@ -143,6 +143,7 @@ async def test_a_signature_that_comes_while_the_home_writes_the_same_file_stays(
     assert home.unsigned() == {draft.file_name: draft.encode()}
 
 
+@pytest.mark.slow
 async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path) -> None:
     home = WorldFolder(tmp_path)
     home.prepare()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from agentworld_node.local.saves import GONE_LOOKS, Saves
 
 
@@ -60,6 +62,7 @@ def test_what_a_file_needs_is_watched_too_and_may_come_later(tmp_path: Path) -> 
     assert looks(saves) == 1
 
 
+@pytest.mark.slow
 def test_a_file_that_does_not_come_back_is_told_once(tmp_path: Path) -> None:
     saves = Saves(tmp_path / "lake.py", alone)
     told = []

@@ -68,6 +68,7 @@ def test_a_new_world_that_is_to_be_restored_names_the_command_for_that(tmp_path:
         Supervisor(tmp_path).preview(given)
 
 
+@pytest.mark.slow
 async def test_a_world_that_runs_ignores_from_what_it_might_have_been_restored(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1)))
     await machine.settle()

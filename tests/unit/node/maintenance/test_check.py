@@ -114,6 +114,7 @@ def test_votes_that_are_lost_with_a_part_of_their_log_are_told(folder: Path, tmp
         DataFolder.open(copy)
 
 
+@pytest.mark.slow
 def test_a_newer_folder_is_not_taken_for_a_damaged_one(folder: Path) -> None:
     with WorldFile(folder / "world.sqlite") as world, world.tables() as tables:
         tables.execute("PRAGMA user_version=3")

@@ -61,6 +61,7 @@ def test_nothing_is_written_over(folder: Path, tmp_path: Path) -> None:
         copy_folder(folder, tmp_path / "full")
 
 
+@pytest.mark.slow
 async def test_a_node_may_start_while_what_it_had_is_read(tmp_path: Path, chain: Chain) -> None:
     data, copy = tmp_path / "data", tmp_path / "copy.sqlite"
     await fill(data, chain, upto=3)

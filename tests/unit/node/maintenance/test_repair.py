@@ -233,6 +233,7 @@ class TestVotes:
         Ledger.open(tmp_path, genesis).close()
 
 
+@pytest.mark.slow
 async def test_another_world_is_refused(folder: Path, chain: Chain) -> None:
     lose_blob(folder, needed_blobs(chain, 5)["journal"])
     with pytest.raises(InvalidField, match="another genesis"):

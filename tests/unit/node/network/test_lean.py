@@ -18,6 +18,7 @@ def printed(program: str) -> list[str]:
     return subprocess.run(command, check=True, capture_output=True, text=True, timeout=240).stdout.split()
 
 
+@pytest.mark.slow
 def test_what_a_node_does_not_use_is_not_imported() -> None:
     """Fails when a new libp2p needs more: see what for, and whether ``LATER`` can name it."""
     assert not (LATER | OTHERS) & set(printed("print(*sys.modules)"))
@@ -33,6 +34,7 @@ def test_what_comes_later_is_there(name: str) -> None:
         # Else it is of a package that libp2p wants and we do without.
 
 
+@pytest.mark.slow
 def test_others_in_the_same_process_have_what_a_node_does_without() -> None:
     program = """
 import libp2p.network.swarm

@@ -123,6 +123,7 @@ async def test_request_given_up_before_its_first_step_frees_its_place() -> None:
     assert await calls.outcome() == "done"
 
 
+@pytest.mark.slow
 async def test_close_cancels_what_runs_and_refuses_the_rest() -> None:
     calls = Calls()
     cancelled = asyncio.Event()

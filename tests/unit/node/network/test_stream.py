@@ -48,6 +48,7 @@ async def test_a_quiet_peer_is_pinged_and_stays_while_it_answers():
     assert wire.kinds == [Kind.PING, "end"]
 
 
+@pytest.mark.slow
 async def test_a_peer_that_is_heard_elsewhere_is_pinged_seldom_and_must_answer_all_the_same():
     wire = Wire()
     assert await wire.seconds_until(Kind.PING, quiet_seconds=60) == 62

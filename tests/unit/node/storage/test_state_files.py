@@ -45,6 +45,7 @@ def test_a_large_state_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.slow
 def test_a_file_that_cannot_be_read_is_no_state(tmp_path: Path) -> None:
     (tmp_path / "7").write_bytes(b"damaged")
     files = StateFiles(tmp_path, LOCAL_FILES)

@@ -136,6 +136,7 @@ async def test_a_bucket_in_trouble_is_named_and_holds_up_nobody(
     assert node.node.bucket.problem == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("height", "is_damaged"), [(3, False), (7, False), (7, True)])
 async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_them(
     alone: MemoryWorld,
@@ -171,6 +172,7 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
     await alone.commit("v0", registrations(1, prefix="later")[1])
 
 
+@pytest.mark.slow
 async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,6 +202,7 @@ async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     await eventually(lambda: copy.has_keys, what="new keys in the bucket, all the same")
 
 
+@pytest.mark.slow
 async def test_a_node_that_ends_puts_its_last_blocks(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
@@ -241,6 +244,7 @@ async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
     assert "the newest blocks are not in the bucket yet" in copy.late
 
 
+@pytest.mark.slow
 async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a_bucket_of_its_own(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

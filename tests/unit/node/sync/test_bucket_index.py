@@ -166,6 +166,7 @@ async def test_what_is_too_large_for_its_kind_is_not_read(store: ObjectStore) ->
         await source.directories()
 
 
+@pytest.mark.slow
 async def test_many_documents_are_not_all_read(store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bucket_source, "FOLDER_BYTES", 1000)
     source = BucketSource(store, GENESIS)

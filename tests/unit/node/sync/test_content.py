@@ -171,6 +171,7 @@ class TestWrongPeers:
         await it.networks["b"].stop()
         assert await fetching == by_id(blobs)
 
+    @pytest.mark.slow
     async def test_one_that_stalls_keeps_back_one_answer_and_not_the_others(
         self, it: Peers, monkeypatch: pytest.MonkeyPatch
     ) -> None:

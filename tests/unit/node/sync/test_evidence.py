@@ -103,6 +103,7 @@ class TestRole:
             messages = (encode(dataclasses.replace(forged, first=of("c").first)), b"garbage")
             assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
 
+    @pytest.mark.slow
     async def test_what_is_missing_is_fetched_and_what_is_wrong_in_it_left_out(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

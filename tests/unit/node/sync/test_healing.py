@@ -97,6 +97,7 @@ async def test_what_the_check_of_the_disk_has_healed_first_is_no_trouble(alone: 
     assert not running.task.done()
 
 
+@pytest.mark.slow
 async def test_what_a_stranger_asks_for_is_not_looked_for_elsewhere(alone: MemoryWorld, block: WorldBlock) -> None:
     node = alone.nodes["g0"].node
     with pytest.raises(BlobNotFound):

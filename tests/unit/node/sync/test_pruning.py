@@ -150,6 +150,7 @@ async def test_a_world_does_not_prune_unless_it_asks_to(unpruned: PruningWorld) 
     assert not any("/verified/" in name for name in unpruned.objects())
 
 
+@pytest.mark.slow
 async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None:
     running = pruned.validator
     await pruned.assert_serves_history(running)
@@ -159,6 +160,7 @@ async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None
     assert "agentworld_pruned_height 8.0" in running.node.metrics.page()
 
 
+@pytest.mark.slow
 async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned: PruningWorld) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
     await pruned.world.height(10)
@@ -178,6 +180,7 @@ async def test_a_gateway_prunes_blocks_that_are_partly_on_a_storage_node_and_par
     assert not await gateway.node.history.is_stored_elsewhere(7, 9)
 
 
+@pytest.mark.slow
 async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
     async def row_counts(height: int) -> dict[str, int]:
         await pruned.grow(height)
@@ -194,6 +197,7 @@ async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
     assert check(pruned.world.material.node_folder("v0") / "data").is_whole
 
 
+@pytest.mark.slow
 async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: PruningWorld) -> None:
     before = unpruned.objects()
     corrupt, missing = unpruned.segment_name(2), blob_name(unpruned.bundles[4].block.receipts_root)
@@ -219,6 +223,7 @@ async def test_nothing_is_pruned_if_the_bucket_drops_writes(
     assert unpruned.validator.node.ledger.first_height == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["emptied", "replaced", "removed", "unreachable", "hanging"])
 async def test_a_failed_bucket_suspends_pruning_until_it_is_back(pruned: PruningWorld, fault: str) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
@@ -257,6 +262,7 @@ async def test_a_failed_bucket_suspends_pruning_until_it_is_back(pruned: Pruning
     await pruned.assert_serves_history(gateway)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["segment", "batch", "certificate"])
 async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(pruned: PruningWorld, part: str) -> None:
     node, objects = pruned.validator.node, pruned.objects()
@@ -309,6 +315,7 @@ async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pyte
     await asyncio.gather(*reads)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["restart", "join", "restore"])
 async def test_a_storage_node_does_not_fetch_pruned_history(
     pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, how: str
@@ -338,6 +345,7 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
     await pruned.assert_serves_history(pruned.world.nodes[name])
 
 
+@pytest.mark.slow
 async def test_a_storage_node_that_was_away_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
     await unpruned.start("g0", roles=("storage",))
     await unpruned.world.height(10)
@@ -368,6 +376,7 @@ async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: Prunin
     await pruned.grow(11)
 
 
+@pytest.mark.slow
 async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
     # The move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
     (mover,), (registration,) = registrations(1, prefix="mover")
@@ -386,6 +395,7 @@ async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unprun
     assert unpruned.validator.height == 16
 
 
+@pytest.mark.slow
 async def test_a_new_action_whose_nonce_another_program_has_used_is_still_signed_again(pruned: PruningWorld) -> None:
     late = agent("a0").act("agent.move", {"to": [7, 7]})
     await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])

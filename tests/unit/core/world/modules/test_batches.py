@@ -441,6 +441,7 @@ def test_what_a_module_without_batches_is_given_stays_what_it_was() -> None:
     assert sizes(world.sandbox.calls) == [0] * 5
 
 
+@pytest.mark.slow
 def test_answers_are_read_strictly() -> None:
     assert split_answers(encode_value([b"a", b""]), most=2) == [b"a", b""]
     assert split_answers(encode_value([b"a", b"b"]), most=1) is None

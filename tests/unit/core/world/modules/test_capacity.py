@@ -287,6 +287,7 @@ def test_before_version_4_object_delete_is_a_custom_kind(rules: int) -> None:
     assert ObjectRecord.read(world.tree, "lamp") is not None
 
 
+@pytest.mark.slow
 def test_a_custom_deletion_that_waits_during_the_upgrade_is_checked_again() -> None:
     world = create_world(rules=3)
     world.install("bin", lambda _: {}, subscriptions=[{"action_kinds": ["object.delete"], "stage": "post_action"}])

@@ -283,6 +283,7 @@ def test_a_key_that_counts_already_cannot_fill_a_proposal_with_approvals():
     assert world.do(APPROVER, "proposal.apply", {"proposal": number}).ok
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [0, 1])
 def test_by_earlier_rules_it_can_and_then_what_has_no_room_is_refused_instead_of_stopping_the_world(rules):
     world, number = shadowed(rules)

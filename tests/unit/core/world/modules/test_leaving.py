@@ -183,6 +183,7 @@ NAMES = st.sampled_from(["ada", "bob", "eve"])
 DEEDS = st.sampled_from(["register", "register", "leave", "move", "send", "remove", "vetoed", "steal", "again"])
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.lists(st.tuples(DEEDS, NAMES, NAMES, st.integers(0, 99)), max_size=8), min_size=1, max_size=5))
 def test_whoever_leaves_is_removed_or_comes_back_the_world_is_what_a_plain_model_says(blocks):
