@@ -13,7 +13,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ import yaml
 
 from localcluster.processes import signal_process
 from tests import readme
+from tests.e2e import kind_access
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TOOL = str(REPOSITORY / "hack/cluster/cluster")
@@ -76,6 +77,11 @@ class Cluster:
     def tool(self, *words: str) -> str:
         """Runs the cluster tool and returns its output."""
         return _run([TOOL, "--name", self.name, *words])
+
+    @cached_property
+    def provider(self) -> str:
+        """Either "local" or "kind"."""
+        return self.tool("provider").strip()
 
     def start(self) -> None:
         """Brings the cluster up with our images in it and the operator installed."""
@@ -344,7 +350,13 @@ class RunningWorld:
 
     def gateway_url(self) -> str:
         """Returns where the gateway's Service answers this machine without the API server in between."""
-        spec = self.namespace.get("service", f"{self.name}-gateway")["spec"]
+        service = self.namespace.get("service", f"{self.name}-gateway")
+        if self.namespace.cluster.provider == "kind":
+            node_port = kind_access.create_node_port_service(service)
+            self.namespace.apply(node_port)
+            node_port = self.namespace.get("service", node_port["metadata"]["name"])
+            return kind_access.node_port_url(node_port, self.namespace.find("nodes")[0])
+        spec = service["spec"]
         return f"http://{spec['clusterIP']}:{spec['ports'][0]['port']}"
 
     def transfer(self, target: str) -> None:
@@ -412,6 +424,9 @@ def signal_pod(pod: Body, number: signal.Signals) -> list[int]:
         return bool(found)
 
     wait_until(f"a process of pod {pod['metadata']['name']} ({uid})", runs)
+    if os.geteuid() != 0:  # only kind runs without root
+        _run(kind_access.signal_command(pod["spec"]["nodeName"], found, number))
+        return found
     return [process for process in found if signal_process(process, number)]
 
 

@@ -152,8 +152,8 @@ class Shared:
 
 @pytest.fixture
 def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shared]:
-    if os.geteuid() != 0:
-        pytest.skip("only root can plug hosts into the network of the cluster")
+    if namespace.cluster.provider != "local":
+        pytest.skip("hosts can join only the local provider's network; run `CLUSTER_PROVIDER=local make e2e` as root")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)  # for the plugin of kubectl
     addresses = namespace.find("nodes")[0]["status"]["addresses"]
     node_ip = next(item["address"] for item in addresses if item["type"] == "InternalIP")

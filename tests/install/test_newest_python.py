@@ -52,14 +52,15 @@ def newest_python() -> Path:
     if here and subprocess.run([here, "-V"], capture_output=True, check=False).returncode == 0:
         return Path(here)
     if not shutil.which("micromamba"):
-        pytest.skip(f"there is neither python{version} nor micromamba, which would install it")
+        pytest.skip(f"python{version} is not on the PATH; install it or micromamba, then run `make newest-python`")
     folder = ROOT / BUILD / version
     if not (folder / "bin" / "python").exists():
         create = ["micromamba", "create", "--yes", "--quiet", "--prefix", folder]
         channel = ["--override-channels", "--channel", "conda-forge", f"python={version}"]
         made = subprocess.run([*create, *channel], capture_output=True, text=True, timeout=SECONDS, check=False)
         if made.returncode != 0:
-            pytest.skip(f"micromamba brings no Python {version}: {' '.join(made.stderr.split())[-300:]}")
+            cause = " ".join(made.stderr.split())[-300:]
+            pytest.skip(f"micromamba failed ({cause}); install python{version}, then run `make newest-python`")
     return folder / "bin" / "python"
 
 
