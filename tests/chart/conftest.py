@@ -9,7 +9,7 @@ import pytest
 from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import ApiServer, api_server, install_definitions
 from tests.chart.helm import Helm, Render
-from tests.chart.toolsets import require, toolset_parameters
+from tests.chart.toolsets import pytest_runtest_makereport, require, toolset_parameters  # noqa: F401 - a pytest hook
 
 
 @pytest.fixture(scope="module", params=toolset_parameters())

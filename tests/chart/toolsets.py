@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from functools import cache
 from typing import Any
 
@@ -27,3 +28,15 @@ def require(toolset: Toolset, *names: str) -> Toolset:
     if missing := [name for name in names if name in toolset.missing]:
         pytest.skip(kubernetes_tools.describe_missing(missing))
     return toolset
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Give all skips of ``require`` one location, or the final summary would repeat the reason for every test.
+
+    A conftest.py activates this hook by importing it.
+    """
+    report = yield
+    if isinstance(report.longrepr, tuple) and "make kubernetes-tools" in report.longrepr[2]:
+        report.longrepr = (__file__, require.__code__.co_firstlineno, report.longrepr[2])
+    return report

@@ -12,7 +12,7 @@ import pytest
 
 from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import ApiServer, api_server
-from tests.chart.toolsets import require, toolset_parameters
+from tests.chart.toolsets import pytest_runtest_makereport, require, toolset_parameters  # noqa: F401 - a pytest hook
 
 NAMESPACE = "default"
 VERBS = ("get", "watch", "update")
