@@ -56,7 +56,7 @@ demo-cluster: ## A world on Kubernetes: act, verify, rotate and revoke keys; CLU
 test: setup kubernetes-tools ## The quick tests of all parts; needs only Python
 	@$(BIN)/python -m pytest -m quick --sim-seeds 1 --hypothesis-profile ci --record-passed $(PASSED_TESTS) \
 	  --numprocesses logical --maxprocesses 8 --dist worksteal $(ARGS)
-	@echo 'The deselected tests are slow or need a cluster. `make test-all` runs them too.'
+	@echo 'Slow tests and tests that need a cluster were left out. `make test-all` runs them too.'
 
 .PHONY: test-all
 test-all: SEEDS = 8
@@ -69,6 +69,8 @@ test-all: ## Lint, types and all tests except the long ones; needs root and Go, 
 
 .PHONY: long
 long: SEEDS = 100
+# The fault injection on Kubernetes needs direct access to the nodes, which kind does not give.
+long: export CLUSTER_PROVIDER = local
 long: ## The tests that `make test-all` leaves out: every write killed, many seeds, faults on Kubernetes
 	@$(CLUSTER) check
 	@$(MAKE) setup
@@ -136,7 +138,7 @@ mutations: setup ## Plants every bug in the core and in whole nodes, and says ho
 	@$(BIN)/python -m tests.simulation.nodes --mutations
 
 .PHONY: integration
-integration: setup ## Real processes, disks and sockets on loopback
+integration: setup kubernetes-tools ## Real processes, disks and sockets on loopback
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
 
 .PHONY: newest-python
@@ -158,7 +160,7 @@ handover: setup ## How long no block comes when the writer is transferred, stopp
 	@$(BIN)/python -m tests.integration.blackbox --handover $(COUNT) --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: chart
-chart: setup kubernetes-tools ## The Helm chart, the CRDs and the operator against an API server, without a cluster
+chart: setup kubernetes-tools ## The Helm chart and the CRDs against an API server, without a cluster
 	@$(PYTEST) tests/chart $(ARGS)
 
 .PHONY: cluster
