@@ -22,29 +22,54 @@ MAX_WAIT_SECONDS = 2.0
 
 
 class ExecutionPriority:
-    """Track the running block executions, and hold back new actions while one of them is starved of CPU."""
+    """Track the running block executions, and hold back new actions while one of them is starved of CPU.
+
+    Callers continue in the order of their arrival. If a later action of an agent overtook a waiting one, it could be
+    committed first, and the earlier action would be refused for its nonce.
+    """
 
     def __init__(self, clock: Clock = PROCESS_CLOCK) -> None:
         self._clock = clock
-        self._started_at: dict[asyncio.Future[None], tuple[int, int]] = {}
+        self._started_at: list[tuple[int, int]] = []
+        self._hold_timer: asyncio.TimerHandle | None = None  # set while actions are held back
+        self._released = asyncio.Event()
+        self._waiting = 0
 
     @contextlib.contextmanager
     def executing(self) -> Iterator[None]:
         """Mark the time in which a block is built or validated."""
-        finished = asyncio.get_running_loop().create_future()
-        self._started_at[finished] = self._clock.wall_ms(), self._clock.cpu_ms()
+        started_at = self._clock.wall_ms(), self._clock.cpu_ms()
+        self._started_at.append(started_at)
         try:
             yield
         finally:
-            del self._started_at[finished]
-            finished.set_result(None)
+            self._started_at.remove(started_at)
+            self._release()
 
     async def wait_for_starved_executions(self) -> None:
-        """Return when the executions that are starved of CPU have finished, or after ``MAX_WAIT_SECONDS``."""
-        starved = [
-            finished
-            for finished, (wall_ms, cpu_ms) in self._started_at.items()
-            if is_starved(wall_ms=self._clock.wall_ms() - wall_ms, cpu_ms=self._clock.cpu_ms() - cpu_ms)
-        ]
-        if starved:
-            await asyncio.wait(starved, timeout=MAX_WAIT_SECONDS)
+        """If an execution is starved of CPU, wait until one finishes, but for at most ``MAX_WAIT_SECONDS``."""
+        if self._hold_timer is None and self._is_starved():
+            self._released.clear()
+            self._hold_timer = asyncio.get_running_loop().call_later(MAX_WAIT_SECONDS, self._release)
+        if self._hold_timer is None and not self._waiting:
+            return
+        self._waiting += 1
+        try:
+            if self._hold_timer is None:
+                await asyncio.sleep(0)  # earlier callers have been released, but have not continued yet
+            else:
+                await self._released.wait()
+        finally:
+            self._waiting -= 1
+
+    def _is_starved(self) -> bool:
+        return any(
+            is_starved(wall_ms=self._clock.wall_ms() - wall_ms, cpu_ms=self._clock.cpu_ms() - cpu_ms)
+            for wall_ms, cpu_ms in self._started_at
+        )
+
+    def _release(self) -> None:
+        if self._hold_timer is not None:
+            self._hold_timer.cancel()
+            self._hold_timer = None
+            self._released.set()

@@ -52,3 +52,23 @@ async def test_the_wait_ends_although_the_execution_continues(clock, monkeypatch
     with clock.priority.executing():
         clock.wall_ms = 1000
         await asyncio.wait_for(clock.priority.wait_for_starved_executions(), PATIENCE)
+
+
+@pytest.mark.parametrize("second_arrives", ["when the execution has more CPU", "as the execution ends"])
+async def test_a_later_request_does_not_overtake_a_waiting_one(clock, second_arrives):
+    order = []
+
+    async def request(name):
+        await clock.priority.wait_for_starved_executions()
+        order.append(name)
+
+    async with asyncio.TaskGroup() as tasks:
+        with clock.priority.executing():
+            clock.wall_ms, clock.cpu_ms = 400, 70
+            tasks.create_task(request("first"))
+            await asyncio.sleep(0.01)
+            tasks.create_task(request("second"))
+            if second_arrives == "when the execution has more CPU":
+                clock.wall_ms, clock.cpu_ms = 450, 95
+                await asyncio.sleep(0.01)
+    assert order == ["first", "second"]
