@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import re
+import shutil
 import subprocess
 import tomllib
 from collections.abc import Iterable, Iterator
@@ -31,6 +32,8 @@ UNFINISHED = re.compile(r"\b(TO[D]O|FIX[M]E|XX[X])\b|raise NotImplemented[E]rror
 @functools.cache
 def tracked_files() -> list[Path]:
     """Every file that is committed or would be, in a stable order."""
+    if not (ROOT / ".git").exists() or shutil.which("git") is None:
+        pytest.skip("checks the files of the repository; install git, and run the tests in a `git clone`")
     listed = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
         cwd=ROOT,
