@@ -22,6 +22,14 @@ TESTS = Path(__file__).parent
 QUICK_BY_DEFAULT = ("unit", "compat", "chart", "simulation")
 """`make test` runs the tests of these directories unless they are marked slow or long."""
 
+RERUN_WITH_NATIVE = (
+    "tests/simulation/",
+    "tests/compat/test_programs.py",
+    "tests/unit/generated/",
+    "tests/unit/sandbox/",
+)
+"""These tests execute whole worlds or modules, for which the native package replaces much of the code."""
+
 # Settings of the developer's shell or of a CI service that change what commands do or print. They are removed before
 # the tests are imported, because Typer and Rich read some of them at import time.
 for _name in (
@@ -102,6 +110,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("slow")  # so that `-m "not slow"` leaves out long tests too
         elif kind in QUICK_BY_DEFAULT and not item.get_closest_marker("slow"):
             item.add_marker("quick")
+        if item.nodeid.startswith(RERUN_WITH_NATIVE) and "with_and_without_native" not in item.fixturenames:
+            item.add_marker("rerun_with_native")
         if kind in TIME_LIMITS:
             item.add_marker(kind)
             if item.get_closest_marker("timeout") is None:

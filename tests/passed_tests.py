@@ -6,9 +6,18 @@ the first run, for example for lack of Rust, would then never run at all.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from pathlib import Path
 
 import pytest
+
+from agentworld_core import native
+
+
+def record_of(test_id: str, keywords: Container[str]) -> str:
+    """Return the line that records a test. With the marker `rerun_with_native`, it includes the configuration."""
+    is_native_run = "rerun_with_native" in keywords and native.library is not None
+    return f"{test_id} with the native package" if is_native_run else test_id
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -35,10 +44,11 @@ class Recorder:
         path.unlink(missing_ok=True)  # an interrupted run must not leave the results of an earlier one
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        record = record_of(report.nodeid, report.keywords)
         if not report.passed:
-            self._passed.discard(report.nodeid)
+            self._passed.discard(record)
         elif report.when == "call":
-            self._passed.add(report.nodeid)
+            self._passed.add(record)
 
     def pytest_sessionfinish(self) -> None:
         self._path.write_text("".join(f"{test_id}\n" for test_id in sorted(self._passed)), encoding="utf-8")
@@ -54,8 +64,9 @@ class Deselector:
             raise pytest.UsageError(f"--skip-passed: {error}; `make test` writes this file") from None
 
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in self._passed])
-        items[:] = [item for item in items if item.nodeid not in self._passed]
+        passed = {item for item in items if record_of(item.nodeid, item.keywords) in self._passed}
+        config.hook.pytest_deselected(items=list(passed))
+        items[:] = [item for item in items if item not in passed]
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         # All tests of a directory may have passed already.

@@ -43,6 +43,7 @@ def pids(state: WorldState) -> dict[str, int | None]:
 
 
 @pytest.mark.quick
+@pytest.mark.rerun_with_native
 async def test_a_key_is_rotated_while_actions_flow_and_everything_verifies(tmp_path: Path) -> None:
     signing = key("aurora-0-signing", rotation={"overlap": "1s"})
     async with LocalWorld(tmp_path, world(4), signing) as local:

@@ -21,7 +21,7 @@ from agentworld_node.local.processes import LOOPBACK
 from tests import readme
 from tests.integration.worlds import SECONDS, until
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.rerun_with_native]
 
 HEADING = "Write rules in Python"
 
