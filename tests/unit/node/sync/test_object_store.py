@@ -264,7 +264,10 @@ async def test_a_server_that_sends_more_than_it_says_is_cut_off(secrets: Path) -
         b"Transfer-Encoding: chunked\r\n\r\n"
     )
 
+    writers: list[asyncio.StreamWriter] = []
+
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writers.append(writer)
         await reader.readuntil(b"\r\n\r\n")
         writer.write(head)
         with contextlib.suppress(ConnectionError):
@@ -277,3 +280,8 @@ async def test_a_server_that_sends_more_than_it_says_is_cut_off(secrets: Path) -
     with opened(spec(url), in_folder(secrets), "aurora") as bucket, pytest.raises(TooLarge):
         await bucket.get("ab/abcd", limit=1000)
     server.close()
+    # The client's reset may arrive only after this test. The open socket would then fail a later test with a warning.
+    for writer in writers:
+        writer.transport.abort()
+        with contextlib.suppress(ConnectionError):
+            await writer.wait_closed()
