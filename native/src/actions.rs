@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use crate::cbor::{self, Done, Reader, Stop};
-use crate::signatures::verifies;
+use crate::signatures::{begin_check, finish_checks, PendingCheck};
 
 /// Fields of an action before its id, and their number in all; the schema number is one more.
 const FIELDS: u64 = 10;
@@ -19,11 +19,13 @@ const EMPTY_BYTES: u8 = 0x40;
 pub fn accept_actions(py: Python<'_>, encodings: Vec<PyBackedBytes>, world_id: &str, most_nonce: u64) -> Vec<bool> {
     py.detach(|| {
         let mut buffer = Vec::with_capacity(1024);
-        encodings.iter().map(|one| accept(one, world_id, most_nonce, &mut buffer).unwrap_or(false)).collect()
+        let checks = encodings.iter().map(|one| check_action(one, world_id, most_nonce, &mut buffer).unwrap_or(None));
+        finish_checks(&checks.collect::<Vec<_>>())
     })
 }
 
-fn accept(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut Vec<u8>) -> Done<bool> {
+/// Check everything except the last step of the signature. Return None if a check has failed.
+fn check_action(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut Vec<u8>) -> Done<Option<PendingCheck>> {
     let mut reader = Reader::new(encoding);
     if reader.argument(cbor::LIST)? != FIELDS + 1 || reader.argument(cbor::UNSIGNED)? != NUMBER {
         return Err(Stop::Refused);
@@ -42,7 +44,7 @@ fn accept(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut Vec<u8>
     let after_signature = reader.at;
     let key = reader.bytes()?;
     if !reader.is_at_end() || world != world_id || nonce > most_nonce || !is_id_of(payload_hash, payload) {
-        return Ok(false);
+        return Ok(None);
     }
     // The id is that of the action without its id and signature.
     buffer.clear();
@@ -52,7 +54,7 @@ fn accept(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut Vec<u8>
     buffer.push(EMPTY_BYTES);
     buffer.extend_from_slice(&encoding[after_signature..]);
     if !is_id_of(action_id, buffer) {
-        return Ok(false);
+        return Ok(None);
     }
     // What is signed is the action without its signature, after the names of the message and the world.
     buffer.clear();
@@ -62,7 +64,7 @@ fn accept(encoding: &[u8], world_id: &str, most_nonce: u64, buffer: &mut Vec<u8>
     buffer.extend_from_slice(&encoding[..before_signature]);
     buffer.push(EMPTY_BYTES);
     buffer.extend_from_slice(&encoding[after_signature..]);
-    Ok(verifies(key, signature, buffer))
+    Ok(begin_check(key, signature, buffer))
 }
 
 fn is_id_of(text: &str, data: &[u8]) -> bool {

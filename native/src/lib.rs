@@ -32,5 +32,6 @@ fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(tree::tree_get, module)?)?;
     module.add_function(wrap_pyfunction!(tree::split, module)?)?;
     module.add_function(wrap_pyfunction!(tree::replaced, module)?)?;
+    module.add_function(wrap_pyfunction!(signatures::key_cache_usage, module)?)?;
     module.add_function(wrap_pyfunction!(signatures::verifies, module)?)
 }

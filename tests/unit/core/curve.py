@@ -7,8 +7,6 @@ import random
 
 from wirespec.edge_signatures import BASE, OF_ORDER_8, ORDER, P, add, encoded, point_at, times
 
-USES_BEFORE_TABLE = 64
-"""So many signatures under a key are verified in one way, and the others in another, as in native/src/signatures.rs."""
 OF_SMALL_ORDER = [times(factor, OF_ORDER_8) for factor in range(8)]
 
 
@@ -29,6 +27,21 @@ def mixed_signatures(seed: int) -> list[tuple[bytes, bytes, bytes]]:
             number = (nonce + challenge * secret) % ORDER
             found.append((key, point + number.to_bytes(32, "little"), data))
     return found
+
+
+class CraftedSigner:
+    """A signer whose key and commitment (the point R) have chosen components of small order."""
+
+    def __init__(self, secret: int, nonce: int, *, in_key: int, in_commitment: int):
+        self._secret, self._nonce = secret, nonce
+        self.public_key = encoded(add(times(secret, BASE), OF_SMALL_ORDER[in_key]))
+        self._commitment = encoded(add(times(nonce, BASE), OF_SMALL_ORDER[in_commitment]))
+
+    def sign(self, data: bytes, *, extra_orders: int = 0) -> bytes:
+        """Return a signature that is valid up to the cofactor. With ``extra_orders``, its scalar is not canonical."""
+        challenge = int.from_bytes(hashlib.sha512(self._commitment + self.public_key + data).digest(), "little")
+        scalar = (self._nonce + challenge * self._secret) % ORDER + extra_orders * ORDER
+        return self._commitment + scalar.to_bytes(32, "little")
 
 
 def odd_encodings() -> list[bytes]:

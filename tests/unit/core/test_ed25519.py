@@ -6,7 +6,6 @@ import pytest
 
 from agentworld_core import native, signing
 from agentworld_core.signing import COFACTORED, openssl_accepts, strict, verify_bytes
-from tests.unit.core.curve import USES_BEFORE_TABLE
 from tests.unit.node.material import signer
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -49,8 +48,8 @@ def test_what_counts_does_not_depend_on_the_library(name: str, quick: bool, monk
     if not quick:
         monkeypatch.setattr(signing, "_quick", lambda _library: None)
     *given, expected = SIGNATURES[name]
-    # A key that is often used is checked in another way.
-    assert {verify_bytes(*given) for _ in range(USES_BEFORE_TABLE + 2)} == {expected}
+    # The second verification finds the key in the cache of the native package.
+    assert {verify_bytes(*given) for _ in range(2)} == {expected}
     if len(given[0]) == 32 and len(given[1]) == 64:
         assert openssl_accepts(*given) is expected
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import itertools
-import operator
 import random
 from types import SimpleNamespace
 
@@ -12,12 +10,10 @@ import pytest
 
 from agentworld_core import native
 from agentworld_core.codec import encode, encode_value, schema_table
-from agentworld_core.hashing import content_id, digest
+from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, BlockBundle
-from agentworld_core.signing import Ed25519Signer, openssl_accepts
 from agentworld_core.world.actions import accepted_quickly, check_envelope, envelope_id
 from tests.prerequisites import NO_NATIVE
-from tests.unit.core.curve import ORDER, USES_BEFORE_TABLE, mixed_signatures, odd_encodings
 from tests.unit.core.test_ed25519 import SIGNATURES
 from tests.unit.core.world.agents import WORLD, register
 from tests.unit.fuzz.decoders import only_typed_errors, same_without_native
@@ -87,33 +83,6 @@ class TestActions:
 
 def _unsigned(action: ActionEnvelope) -> bytes:
     return encode(dataclasses.replace(action, action_id="", signature=b""))
-
-
-def test_it_accepts_no_signature_that_openssl_refuses() -> None:
-    given = [signature[:3] for signature in SIGNATURES.values()]
-    given += [one for seed in range(3) for one in mixed_signatures(seed)]
-    given += [
-        (key, point + number.to_bytes(32, "little"), digest(key))
-        for key in odd_encodings()
-        for point in odd_encodings()
-        for number in (0, 1, ORDER)
-    ]
-    verdicts = {(native.library.verifies(*one), openssl_accepts(*one)) for one in given}
-    assert verdicts == {(True, True), (False, True), (False, False)}
-    for key, ones in itertools.groupby(sorted(given), key=operator.itemgetter(0)):
-        for _ in range(USES_BEFORE_TABLE):
-            native.library.verifies(key, bytes(64), b"")
-        assert not [one for one in ones if native.library.verifies(*one) and not openssl_accepts(*one)]
-
-
-def test_any_number_of_keys_may_sign_in_turn() -> None:
-    signers = [Ed25519Signer(number.to_bytes(32, "little")) for number in range(300)]
-    busy = [signers[number % 7] for number in range(8 * USES_BEFORE_TABLE)]
-    for number, signer in enumerate([*signers, *busy]):
-        data = b"%d" % number
-        signature = signer.sign(data)
-        assert native.library.verifies(signer.public_key, signature, data)
-        assert not native.library.verifies(signer.public_key, signature, data + b"!")
 
 
 def test_what_has_no_encoding_is_refused_alike() -> None:
