@@ -9,6 +9,7 @@ from typing import Any
 from agentworld_core.errors import AgentWorldError, WrongWorld
 from agentworld_core.ledger.assembly import assemble_block
 from agentworld_core.ledger.genesis import chain_from_genesis
+from agentworld_core.ledger.pacing import BlockSizer
 from agentworld_core.ledger.solo import certify_solo, solo_header
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Receipt, WorldEvent
 from agentworld_core.signing import Signer
@@ -44,9 +45,12 @@ class MemoryChain:
         for action in actions:
             if action.world_id != self.state.world_id:
                 raise WrongWorld("the action is of another world", field="world_id", value=action.world_id)
-        receipts = self._next(actions, time_ms)
+        # The estimate lasts for one step only. Otherwise a world that was opened from an archive would split its next
+        # step differently from the original.
+        sizer = BlockSizer()
+        receipts = self._next(actions, time_ms, sizer)
         while len(receipts) < len(actions):
-            receipts += self._next(actions[len(receipts) :], time_ms)
+            receipts += self._next(actions[len(receipts) :], time_ms, sizer)
         return receipts
 
     async def grown(self) -> None:
@@ -55,10 +59,11 @@ class MemoryChain:
         self._followers.append(follower)
         await follower
 
-    def _next(self, actions: Sequence[ActionEnvelope], time_ms: int) -> tuple[Receipt, ...]:
+    def _next(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> tuple[Receipt, ...]:
         header = solo_header(self.state, self._signer, time_ms=time_ms)
         # No clock is passed, so the blocks of a world in a program never depend on the speed of the machine.
-        assembly = assemble_block(self.state, actions[: self._fitting(actions)], header, self._signer)
+        assembly = assemble_block(self.state, actions[: self._fitting(actions)][: sizer.limit], header, self._signer)
+        sizer.record(assembly, waiting=len(actions))
         if assembly.failures:
             raise assembly.failures[0].error
         bundle, execution = certify_solo(self.state, assembly.block, assembly.batch, self._signer), assembly.execution
