@@ -20,12 +20,12 @@ def test_is_the_same_as_when_it_is_encoded_whole(noun, kind):
     dice = random.Random(7)
     module = parse_manifest(manifest("town", "0" * 64, kind=kind))
     for number in range(300):
-        # What a step has of its own may hold any bytes, also some that look like the beginning of a text.
+        # What a step has of its own may hold any bytes, also some that look like the beginning of a text or template.
         same = {
             "stage": STAGES[noun],
             "clock": (dice.randrange(2**40), dice.randrange(2**40) << 8),
             "manifest_hash": "0" * 64,
-            "chance": dice.choice([b"", encode_value("\0") * 16, dice.randbytes(32)]),
+            "chance": dice.choice([b"", encode_value("\0") * 16, b"%(0)b%%%" * 4, dice.randbytes(32)]),
         }
         form = InputForm(module, noun, **same)
         for _ in range(3):
