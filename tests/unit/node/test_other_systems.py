@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
+import runpy
 import socket
 import sys
 from pathlib import Path
@@ -15,10 +16,11 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from agentworld_client.system_errors import raise_open_files
 from agentworld_core.errors import NotAvailable
-from agentworld_node.api import limits
+from agentworld_node.api import connections, limits
 from agentworld_node.local import invitations
 from agentworld_node.local.door import GUESTS, Door
 from agentworld_node.storage.files import File
+from tests.prerequisites import needs_linux
 from tests.unit.node.running import eventually
 
 
@@ -82,3 +84,10 @@ async def test_guests_come_from_an_address_that_the_system_has(
                 assert await said.text() == source
         finally:
             await door.close()
+
+
+@needs_linux("its number of TCP_NOTSENT_LOWAT")
+def test_the_kernel_queue_is_limited_with_a_python_that_lacks_the_constant(monkeypatch):
+    expected = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    assert runpy.run_path(connections.__file__)["TCP_NOTSENT_LOWAT"] == expected
