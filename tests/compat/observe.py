@@ -112,7 +112,8 @@ def observe_routes(gateway: str) -> Iterator[dict[str, Any]]:
             with urllib.request.urlopen(gateway + route, timeout=30) as answer:
                 status, text = answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
-            status, text = error.code, error.read().decode()
+            with error:
+                status, text = error.code, error.read().decode()
         if route == "/metrics":
             fields = {line.split()[2] for line in text.splitlines() if line.startswith("# TYPE ")}
         elif route == "/openapi.json":

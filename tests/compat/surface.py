@@ -19,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import textwrap
+import types
 from collections.abc import Iterator, Set
 from itertools import zip_longest
 from pathlib import Path
@@ -155,6 +156,8 @@ def _members(name: str, value: type) -> Forms:
 def _form(value: Any) -> str:
     if type(value) in (str, bool):  # limits and times are numbers, and may change
         return repr(value)
+    if isinstance(value, types.GenericAlias):  # a type alias has a signature only in newer versions of Python
+        return "value"
     try:
         parameters = inspect.signature(value).parameters.values()
     except (TypeError, ValueError):

@@ -53,7 +53,7 @@ async def test_it_replays_to_the_same_state(release: Path, stopped: Path, kind: 
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     if isinstance(source, ArchiveSource):
         source.check_rest(verifier.chain)
-        source.close()
+    source.close()
 
 
 async def test_what_modules_kept_of_denied_actions_stays_in_its_world() -> None:
@@ -103,6 +103,7 @@ def test_a_world_goes_on(release: Path, relic: Relic) -> None:
     """Whether it takes actions, the client program shows; here that its former blocks are in front of the new ones."""
     source = FolderSource(relic.folder / "nodes" / "relic-0" / "data")
     assert asyncio.run(source.block(10)).block.state_root == STATE_ROOTS[release]
+    source.close()
 
 
 def test_a_queue_of_alerts_keeps_the_newest_letter_about_each_subject(tmp_path: Path) -> None:

@@ -149,7 +149,10 @@ async def rig(folder: Path, chain: Chain | None = None) -> AsyncIterator[Rig]:
                 body = error
             raise _Over
     except* _Over:
-        await made.close() if made is not None else None
+        pass
+    finally:
+        if made is not None:
+            await made.close()
     if body is not None:
         raise body
 

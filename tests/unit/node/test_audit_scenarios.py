@@ -87,6 +87,7 @@ async def test_an_overwritten_chunk_is_found_and_no_head_is_taken_from_it(world:
     verifier = Verifier(await folder.genesis(), replay=True)
     with pytest.raises(VerificationFailed, match="snapshot is wrong") as caught:
         await verifier.verify(folder, start=SNAPSHOT + 1)
+    folder.close()
     assert (caught.value.height, verifier.chain.height) == (SNAPSHOT, 0)
     async with GatewayClient(node.url, patience=0) as client:
         with pytest.raises(VerificationFailed, match="snapshot is wrong"):

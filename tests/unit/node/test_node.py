@@ -41,6 +41,11 @@ def break_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FileSystem, "commit", refuse)
 
 
+def close_unstarted(node: Node) -> None:
+    node.alerts.close()
+    node.ledger.close()
+
+
 class TestStart:
     def node(self, material: Material, **changes: Any) -> Node:
         return Node(material.config("v0", **changes), network=MemoryWorld(material).network("v0"))
@@ -98,7 +103,7 @@ class TestStart:
             with pytest.raises(NotAvailable, match="cannot listen") as caught:
                 await node.run(http_server(node))
             assert caught.value.remedy
-        self.node(material).ledger.close()
+        close_unstarted(self.node(material))
 
     async def test_all_addresses_are_those_of_ipv4_and_of_ipv6(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path, validators=("v0",)), start=False) as world:
@@ -393,3 +398,4 @@ class TestWatchedFiles:
             material.write_settings({"logging": {"level": level}})
             node.settings_file.reload()
             assert logging.getLogger().level == getattr(logging, level.upper())
+        close_unstarted(node)

@@ -7,6 +7,7 @@ import dataclasses
 import json
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -86,7 +87,8 @@ class TestWhatIsImported:
     async def test_a_world_without_blocks(self, chain: Chain, tmp_path: Path) -> None:
         await export(ChainSource(chain), tmp_path / "empty.tar", height=0)
         assert (await import_archive(tmp_path / "empty.tar", tmp_path / "data")).height == 0
-        assert await FolderSource(tmp_path / "data").tip() is None
+        with closing(FolderSource(tmp_path / "data")) as source:
+            assert await source.tip() is None
 
     @pytest.mark.slow
     async def test_a_node_goes_on_from_it(self, alone: MemoryWorld, tmp_path: Path) -> None:
@@ -194,12 +196,14 @@ async def test_a_killed_import_leaves_no_folder_and_the_next_one_begins_anew(
 
 async def test_the_genesis_is_kept_beside_the_log(chain: Chain, archive: Path, tmp_path: Path) -> None:
     await import_archive(archive, tmp_path / "data")
-    assert await FolderSource(tmp_path / "data").genesis() == chain.genesis
+    with closing(FolderSource(tmp_path / "data")) as source:
+        assert await source.genesis() == chain.genesis
     other = dataclasses.replace(chain.genesis, signatures=())
     assert encode(other) != encode(chain.genesis)
     with pytest.raises(InvalidField, match="another genesis"):
         Ledger.open(tmp_path / "data", other)
-    assert await FolderSource(tmp_path / "data").genesis() == chain.genesis
+    with closing(FolderSource(tmp_path / "data")) as source:
+        assert await source.genesis() == chain.genesis
 
 
 @pytest.mark.slow

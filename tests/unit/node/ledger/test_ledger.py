@@ -10,6 +10,7 @@ import shutil
 import sqlite3
 import threading
 from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -342,7 +343,8 @@ class TestRestart:
         other = make_genesis(first_directory({"a": 1, "b": 1}))
         with pytest.raises(InvalidField, match="another genesis"):
             Ledger.open(tmp_path, other)
-        assert Ledger.open(tmp_path, chain.genesis).height == 1
+        with closing(Ledger.open(tmp_path, chain.genesis)) as reopened:
+            assert reopened.height == 1
 
     async def test_software_that_executes_otherwise_says_so_and_writes_nothing(
         self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch

@@ -20,7 +20,7 @@ def test_what_is_there_stays(tmp_path: Path) -> None:
 
 def test_a_folder_that_the_system_refuses_is_named(tmp_path: Path) -> None:
     with (
-        pytest.raises(StorageFailed, match="looking into the folder of the world failed"),
+        pytest.raises(StorageFailed, match="the folder of the world failed: File name too long"),
         new_folder(tmp_path / ("x" * 300)),
     ):
         pass
