@@ -125,7 +125,17 @@ class TestBuilding:
             maker = executor(it, tmp_path)
             for number in range(32):  # enough to be built in a thread
                 it.mempool.add(register(f"a{number}"))
-            blocks = await asyncio.gather(*(maker.build(1, Round(1, attempt)) for attempt in range(4)))
+            build, all_requested = maker.builder.build, threading.Event()
+
+            def build_after_all_requests(*arguments: Any) -> Any:
+                assert all_requested.wait(PATIENCE)
+                return build(*arguments)
+
+            maker.builder.build = build_after_all_requests
+            builds = [asyncio.create_task(maker.build(1, Round(1, attempt))) for attempt in range(4)]
+            await asyncio.sleep(0)
+            all_requested.set()
+            blocks = await asyncio.gather(*builds)
             assert [block is not None for block in blocks] == [True, False, False, True]
 
     async def test_a_chain_that_moves_on_meanwhile_does_no_harm(
