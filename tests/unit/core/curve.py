@@ -10,6 +10,13 @@ from wirespec.edge_signatures import BASE, OF_ORDER_8, ORDER, P, add, encoded, p
 OF_SMALL_ORDER = [times(factor, OF_ORDER_8) for factor in range(8)]
 
 
+def _sign(data: bytes, *, key: bytes, commitment: bytes, secret: int, nonce: int, extra_orders: int = 0) -> bytes:
+    """Return the signature of RFC 8032, for a key and a commitment that may have components of small order."""
+    challenge = int.from_bytes(hashlib.sha512(commitment + key + data).digest(), "little")
+    scalar = (nonce + challenge * secret) % ORDER + extra_orders * ORDER
+    return commitment + scalar.to_bytes(32, "little")
+
+
 def mixed_signatures(seed: int) -> list[tuple[bytes, bytes, bytes]]:
     """Returns a key, a signature and data for each pair of small parts in the key and in the signature's point.
 
@@ -23,9 +30,7 @@ def mixed_signatures(seed: int) -> list[tuple[bytes, bytes, bytes]]:
         for in_point in OF_SMALL_ORDER:
             data = rng.randbytes(rng.choice((0, 1, 40)))
             key, point = encoded(add(own, in_key)), encoded(add(first, in_point))
-            challenge = int.from_bytes(hashlib.sha512(point + key + data).digest(), "little")
-            number = (nonce + challenge * secret) % ORDER
-            found.append((key, point + number.to_bytes(32, "little"), data))
+            found.append((key, _sign(data, key=key, commitment=point, secret=secret, nonce=nonce), data))
     return found
 
 
@@ -39,9 +44,14 @@ class CraftedSigner:
 
     def sign(self, data: bytes, *, extra_orders: int = 0) -> bytes:
         """Return a signature that is valid up to the cofactor. With ``extra_orders``, its scalar is not canonical."""
-        challenge = int.from_bytes(hashlib.sha512(self._commitment + self.public_key + data).digest(), "little")
-        scalar = (self._nonce + challenge * self._secret) % ORDER + extra_orders * ORDER
-        return self._commitment + scalar.to_bytes(32, "little")
+        return _sign(
+            data,
+            key=self.public_key,
+            commitment=self._commitment,
+            secret=self._secret,
+            nonce=self._nonce,
+            extra_orders=extra_orders,
+        )
 
 
 def odd_encodings() -> list[bytes]:
