@@ -37,7 +37,7 @@ struct KeyCache {
 
 impl KeyCache {
     fn lock() -> MutexGuard<'static, KeyCache> {
-        // Every entry is correct by itself, so the cache stays usable after a panic in another thread.
+        // An entry depends only on its key, so the cache stays usable after a panic in another thread.
         KEY_CACHE.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
