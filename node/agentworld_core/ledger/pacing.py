@@ -9,22 +9,28 @@ from agentworld_core.ledger.assembly import Assembly, Failure
 from agentworld_core.ledger.deadline import TARGET_MS
 from agentworld_core.world.modules.sandbox import SandboxFault
 
+FUEL_PERCENT = 95
+"""The share of a step's fuel that a block is sized for. The rest absorbs differences between actions."""
+
 
 class BlockSizer:
     """The number of actions to try in the next block.
 
     A trial that is cut has to be repeated. Without an estimate, a busy proposer would execute every block twice.
+    Time and fuel are measured in each block. The other limits of a step are rarely reached, so the sizer learns them
+    only from an overflow.
     """
 
     def __init__(self) -> None:
         self._limit_by_time: int | None = None
+        self._limit_by_fuel: int | None = None
         self._limit_by_cost: int | None = None
         self._overflowed_at = 0
 
     @property
     def limit(self) -> int | None:
         """The number of actions to try; None for all."""
-        return min(filter(None, (self._limit_by_time, self._limit_by_cost)), default=None)
+        return min(filter(None, (self._limit_by_time, self._limit_by_fuel, self._limit_by_cost)), default=None)
 
     def record(self, assembly: Assembly, *, waiting: int) -> None:
         """Update the estimate from a block that was built while ``waiting`` actions were ready."""
@@ -35,6 +41,8 @@ class BlockSizer:
         # Without a backlog there is nothing to limit. The time of a small block is also mostly overhead, and would give
         # an estimate that is far too low.
         self._limit_by_time = None if took_all else max(1, count * TARGET_MS // max(assembly.actions_ms, 1))
+        capacity = assembly.execution.action_capacity
+        self._limit_by_fuel = None if took_all or capacity is None else max(1, capacity * FUEL_PERCENT // 100)
         if assembly.overflowed:
             self._overflowed_at = count + 1
             self._limit_by_cost = max(1, count * 3 // 4)

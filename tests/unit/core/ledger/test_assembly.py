@@ -14,9 +14,11 @@ from agentworld_core.ledger import block as block_module
 from agentworld_core.ledger.assembly import Assembly, assemble_block
 from agentworld_core.ledger.block import reissue_block
 from agentworld_core.ledger.deadline import DEADLINE_MS, TARGET_MS, TIMEOUT_MS
+from agentworld_core.ledger.pacing import BlockSizer
 from agentworld_core.ledger.validate import check_block
 from agentworld_core.messages import ActionEnvelope, Round
 from agentworld_core.signing import add_signature
+from agentworld_core.world.modules.execution import STEP_FUEL
 from agentworld_core.world.state import RULES, BeatRecord
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, header, make_genesis
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
@@ -130,6 +132,16 @@ def test_an_error_after_the_last_action_is_traced_to_its_cause(
     monkeypatch.setattr(block_module, "receipts_blob", fail_for_one)
     assert proposer.assemble(jobs).batch.actions == jobs[:4]
     assert [failure.action for failure in proposer.assemble(jobs[5:]).failures] == [jobs[5]]
+
+
+def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer: Proposer) -> None:
+    jobs, sizer = proposer.jobs(*[{"fuel": STEP_FUEL // 100}] * 120), BlockSizer()
+    assemblies = []
+    for _ in range(10):
+        assemblies.append(proposer.assemble(jobs[: sizer.limit]))
+        sizer.record(assemblies[-1], waiting=len(jobs))
+    assert [assembly.overflowed for assembly in assemblies] == [True] + [False] * 9
+    assert len(assemblies[-1].batch.actions) >= 0.9 * len(assemblies[0].batch.actions)
 
 
 def test_an_action_waits_when_earlier_ones_have_used_up_the_fuel(proposer: Proposer) -> None:

@@ -13,7 +13,8 @@ from agentworld_core.world.modules.sandbox import SandboxFault
 
 
 def record(sizer: BlockSizer, count: int, *, waiting: int, ms: int = 0, overflowed: bool = False) -> int | None:
-    assembly = SimpleNamespace(batch=SimpleNamespace(actions=range(count)), actions_ms=ms, overflowed=overflowed)
+    batch, execution = SimpleNamespace(actions=range(count)), SimpleNamespace(action_capacity=None)
+    assembly = SimpleNamespace(batch=batch, execution=execution, actions_ms=ms, overflowed=overflowed)
     sizer.record(assembly, waiting=waiting)
     return sizer.limit
 
