@@ -20,7 +20,7 @@ DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),dev,node)
 
 # Seeds of the simulators.
 SEEDS ?= 20
-# Benchmarks to run, all when empty.
+# Benchmarks to run, for example town,latency. When empty, all except the hour-long memory.
 BENCH ?=
 # QUICK=1 runs only the tests of `make test`, and benchmarks so small that their figures mean nothing.
 QUICK ?=
@@ -173,8 +173,8 @@ e2e: setup cluster-build ## The whole product on a local Kubernetes of its own
 	@$(PYTEST) tests/e2e $(CHOICE) $(ARGS)
 
 .PHONY: bench
-bench: setup ## Benchmarks against peers, as ratios; BENCH=codec,storage for a choice, QUICK=1 for a smoke run
-	@$(BIN)/python -m tests.bench --only "$(BENCH)" $(if $(QUICK),--quick) --page tests/bench/results.md
+bench: setup ## Measure the table in docs/performance.md; BENCH=town,latency for some rows, QUICK=1 for a smoke test
+	@$(BIN)/python -m tests.bench --only "$(BENCH)" $(if $(QUICK),--quick)
 
 ##@ Local cluster
 .PHONY: cluster-build

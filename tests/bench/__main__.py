@@ -1,124 +1,78 @@
-"""Runs the benchmarks: ``python -m tests.bench [--only codec,storage] [--quick] [--output build/bench.json]``."""
+"""Run the benchmarks, write build/bench.json, and update the table in docs/performance.md and README.md."""
 
 from __future__ import annotations
 
 import argparse
-import logging
 import shutil
 import sys
+import tempfile
 import time
-from collections.abc import Iterator
+import traceback
+from collections.abc import Callable
 from pathlib import Path
 
-from tests.bench import (
-    admission,
-    alerts,
-    codec,
-    consensus,
-    costs,
-    gossip,
-    joining,
-    lasting,
-    lease,
-    native,
-    pace,
-    reconcile,
-    rows,
-    sandbox,
-    scaling,
-    simulator,
-    state,
-    storage,
-    town,
-    transfer,
-    whole,
-    whole_modules,
-)
-from tests.bench.harness import Benchmark, LeftOut, Result, Setting, run_case
-from tests.bench.report import headline, left_out, machine_line, row, write, write_page
+from tests.bench import consensus, failover, joining, town
+from tests.bench.report import ROOT, Result, describe_machine, format_row, publish, write_json
 
-BENCHMARKS: dict[str, Benchmark] = {
-    "codec": codec.cases,
-    "native": native.cases,
-    "storage": storage.cases,
-    "restart": storage.restarts,
-    "admission": admission.cases,
-    "lease": lease.cases,
-    "consensus": consensus.cases,
-    "costs": costs.cases,
-    "replay": costs.replays,
-    "transfer": transfer.cases,
-    "gossip": gossip.cases,
-    "joining": joining.cases,
-    "state": state.cases,
-    "sandbox": sandbox.cases,
-    "simulator": simulator.cases,
-    "whole": whole.cases,
-    "modules": whole_modules.cases,
-    "rows": rows.cases,
-    "town": town.cases,
-    "scale": scaling.cases,
-    "pace": pace.cases,
-    "reconcile": reconcile.cases,
-    "alerts": alerts.cases,
-    "lasting": lasting.cases,
+# Each subject gets an empty directory on the disk under test, and whether this is a quick run.
+SUBJECTS: dict[str, Callable[[Path, bool], list[Result]]] = {
+    "town": town.measure_town,
+    "memory": town.measure_memory,
+    "cometbft": consensus.compare_with_cometbft,
+    "latency": consensus.measure_latency,
+    "beats": consensus.measure_beats,
+    "failover": failover.measure_failover,
+    "join": joining.measure_join,
 }
-LONG = ("lasting",)
-"""Those that take an hour, and run only when they are named."""
+ONLY_BY_NAME = ("memory",)  # takes an hour
 
 
-def chosen(text: str) -> list[str]:
-    """Returns the names of the benchmarks to run, in their own order; all but the long ones for an empty text."""
-    names = [part.strip().lower() for part in text.split(",") if part.strip()]
-    unknown = [name for name in names if name not in BENCHMARKS]
+def parse_subjects(text: str) -> list[str]:
+    """Return the subjects in a comma-separated list, or the default ones if it is empty."""
+    names = [name.strip() for name in text.split(",") if name.strip()]
+    unknown = [name for name in names if name not in SUBJECTS]
     if unknown:
-        raise SystemExit(f"bench: there is no benchmark {', '.join(unknown)}; there are {', '.join(BENCHMARKS)}")
-    return [name for name in BENCHMARKS if name in names or not (names or name in LONG)]
+        raise argparse.ArgumentTypeError(f"unknown subject {', '.join(unknown)}; choose from {', '.join(SUBJECTS)}")
+    return list(dict.fromkeys(names)) or [name for name in SUBJECTS if name not in ONLY_BY_NAME]
 
 
-def run(names: list[str], setting: Setting) -> Iterator[Result]:
-    """Runs the benchmarks and yields the rows, each printed as soon as it is known."""
-    machine = machine_line()
-    print(machine, headline(), sep="\n", flush=True)
-    for name in names:
-        started = time.monotonic()
-        for case in BENCHMARKS[name](setting):
-            if isinstance(case, LeftOut):
-                print(left_out(case), flush=True)
-                continue
-            result = run_case(case, setting, machine=machine)
-            print(row(result), flush=True)
-            yield result
-        print(f"{name:10}took {time.monotonic() - started:.0f} s", flush=True)
-
-
-def main() -> int:
-    """Returns 1 when a result is incorrect; a goal that is missed is a finding, not a failure."""
-    parser = argparse.ArgumentParser(prog="python -m tests.bench", description=__doc__)
-    parser.add_argument("--only", default="", help="names of benchmarks, separated by commas")
-    parser.add_argument("--quick", action="store_true", help="a smoke run of the harness; its figures mean nothing")
-    parser.add_argument("--output", type=Path, default=Path("build/bench.json"))
-    parser.add_argument("--page", type=Path, help="page that gets the results, in the place of earlier ones")
-    given = parser.parse_args()
-    names = chosen(given.only)
-    logging.basicConfig(level=logging.ERROR)  # what recovery says of injected faults is part of the check
-    folder = given.output.parent.resolve() / "bench-work"
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    results: list[Result] = []
+def run_subject(name: str, parent_dir: Path, quick: bool) -> list[Result]:
+    """Run one subject. If it fails, keep its logs and return an incorrect result, so that the others still run."""
+    work_dir = Path(tempfile.mkdtemp(prefix=f"bench-{name}-", dir=parent_dir))
     try:
-        for result in run(names, Setting(folder, quick=given.quick)):
-            results.append(result)
-            write(results, given.output)
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-    if given.page and not given.quick:
-        write_page(results, given.page, names=names, order=list(BENCHMARKS))
-    judged = [result for result in results if result.met is not None]
-    met = sum(result.met is True for result in judged)
-    print(f"bench: {met} of {len(judged)} goals met, {len(results)} rows in {given.output}")
-    return 0 if all(result.correct for result in results) else 1
+        results = SUBJECTS[name](work_dir, quick)
+    except Exception as error:  # noqa: BLE001 - reported here, in bench.json and by the exit code
+        traceback.print_exc()
+        print(f"bench: {name} failed; its logs are in {work_dir}", file=sys.stderr)
+        return [Result(id=name, case="failed", ours=0, unit="", error=repr(error))]
+    shutil.rmtree(work_dir)
+    return results
+
+
+def main(arguments: list[str], root: Path = ROOT) -> int:
+    """Return 1 if a subject failed. A missed goal is not a failure."""
+    parser = argparse.ArgumentParser(prog="python -m tests.bench", description=__doc__)
+    parser.add_argument("--only", type=parse_subjects, default="", help=f"some of: {','.join(SUBJECTS)}")
+    parser.add_argument("--quick", action="store_true", help="test the benchmarks with tiny sizes; publish nothing")
+    parser.add_argument("--output", type=Path, default=root / "build/bench.json")
+    options = parser.parse_args(arguments)
+    output = options.output.resolve()
+    output.parent.mkdir(parents=True, exist_ok=True)
+    machine = describe_machine()
+    print(machine, flush=True)
+    all_results: list[Result] = []
+    for name in options.only:
+        started = time.monotonic()
+        results = run_subject(name, output.parent, options.quick)
+        print(*map(format_row, results), f"{name} took {time.monotonic() - started:.0f} s", sep="\n", flush=True)
+        all_results += results
+        write_json(all_results, machine, output)
+        if not options.quick and not results[0].error:
+            publish(results, machine, subjects=list(SUBJECTS), root=root)
+    failed = [result.id for result in all_results if result.error]
+    print(f"bench: wrote {output}; failed subjects: {', '.join(failed) or 'none'}")
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -1,8 +1,7 @@
-"""CometBFT as a peer: built from its Go modules below build/peers, run as validators on loopback, loaded with its tool.
+"""CometBFT validators on loopback, with a kvstore application that checks signatures, loaded by CometBFT's own tool.
 
-Everything is as it ships but for ``create_empty_blocks``, which is off: between the runs of a pair nobody should be
-busy. Times are those of the ledger: a transaction carries when it was sent, and the header of the block after it the
-weighted median of when the validators voted for its block.
+All settings are the defaults, except that ``create_empty_blocks`` is off. Otherwise CometBFT would use CPU time while
+the other side of the comparison runs.
 """
 
 from __future__ import annotations
@@ -13,212 +12,142 @@ import os
 import shutil
 import subprocess
 import urllib.request
-from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Self
 
-from tests.bench.processes import LoadRun, cpu_seconds, end_all, free_ports, wait_for
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.timestamp_pb2 import Timestamp
+from google.protobuf.unknown_fields import UnknownFieldSet
 
-SOURCES = Path(__file__).parent / "cometbft"
+from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all, wait_for
+from tests.bench.report import ROOT
+
 VERSION = "1.0.1"
-_MODULE = "github.com/cometbft/cometbft"
-_PROGRAMS = {
-    "cometbft": f"{_MODULE}/cmd/cometbft",
-    "load": f"{_MODULE}/test/loadtime/cmd/load",
+PROGRAMS_DIR = ROOT / f"build/peers/cometbft-{VERSION}"
+PACKAGES = {
+    "cometbft": "github.com/cometbft/cometbft/cmd/cometbft",
+    "load": "github.com/cometbft/cometbft/test/loadtime/cmd/load",
     "signed": "./signed",
 }
-_BUILD_SECONDS = 900
-
-
-class CometBftMissing(Exception):
-    """There is no CometBFT here, and why."""
+TRANSACTION_BYTES = 250
 
 
 class CometBft:
-    """A network of validators with the kvstore application; ended on exit.
+    """A network that runs inside a ``with`` block."""
 
-    With ``signed`` the application also checks a signature for each transaction.
-    """
-
-    def __init__(self, folder: Path, *, validators: int, binaries: Path, signed: bool = False):
+    def __init__(self, folder: Path, *, validators: int):
         self._folder = folder
-        self._count = validators
-        self._binaries = build(binaries)
-        self._program = self._binaries / ("signed" if signed else "cometbft")
         self._hosts = [f"127.0.0.{number + 2}" for number in range(validators)]
+        self._p2p_port, self._rpc_port = free_ports(2, host=self._hosts[0])
         self._processes: list[subprocess.Popen[bytes]] = []
-        self._seen = 0
+        self._measured_height = 1
 
     def __enter__(self) -> Self:
+        build_programs()
         subprocess.run(
-            [self._binaries / "cometbft", "testnet", "--v", str(self._count), "--o", self._folder,
+            [PROGRAMS_DIR / "cometbft", "testnet", "--v", str(len(self._hosts)), "--o", self._folder,
              "--populate-persistent-peers", "--starting-ip-address", self._hosts[0]],
-            check=True, capture_output=True,
+            check=True, stdout=subprocess.DEVNULL, timeout=120,
         )  # fmt: skip
-        p2p, self._rpc = free_ports(2, host=self._hosts[0])
-        for number, host in enumerate(self._hosts):
-            home = self._folder / f"node{number}"
-            settings = home / "config/config.toml"
-            settings.write_text(settings.read_text().replace(":26656", f":{p2p}"))
-            with (home / "log").open("wb") as log:
-                self._processes.append(
-                    subprocess.Popen(
-                        [self._program, "start", "--home", home, "--proxy_app=kvstore",
-                         "--log_level=error", "--consensus.create_empty_blocks=false",
-                         f"--p2p.laddr=tcp://{host}:{p2p}", f"--rpc.laddr=tcp://{host}:{self._rpc}"],
-                        stdout=log, stderr=log, stdin=subprocess.DEVNULL,
-                    )
-                )  # fmt: skip
         try:
-            wait_for(lambda: self._heights() is not None, "CometBFT answers")
-            wait_for(self._is_joined, "the validators of CometBFT are connected")
-            self.run(rate=1, seconds=3)  # its tool sends nothing in the first second
+            for number, host in enumerate(self._hosts):
+                home = self._folder / f"node{number}"
+                config = home / "config/config.toml"
+                config.write_text(config.read_text().replace(":26656", f":{self._p2p_port}"))
+                command = [
+                    PROGRAMS_DIR / "signed", "start", "--home", home, "--proxy_app=kvstore", "--log_level=error",
+                    "--consensus.create_empty_blocks=false",
+                    f"--p2p.laddr=tcp://{host}:{self._p2p_port}", f"--rpc.laddr=tcp://{host}:{self._rpc_port}",
+                ]  # fmt: skip
+                self._processes.append(start(command, home / "log"))
+            wait_for(self._is_connected, "the CometBFT validators are connected")
+            self.load(rate=1, seconds=3)  # warm-up; the tool sends nothing in its first second
         except BaseException:
-            end_all(self._processes)
+            stop_all(self._processes)
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        end_all(self._processes)
+        stop_all(self._processes)
 
-    def run(self, *, rate: int, seconds: int, size: int = 250) -> LoadRun:
-        """Sends so many transactions a second to each validator, waits until all it took are in blocks, and measures.
+    def load(self, rate: int, seconds: int) -> LoadRun:
+        """Send ``rate`` transactions a second to each validator, and wait until all accepted ones are committed.
 
-        What comes when a validator's mempool is full is refused, and does not count.
+        A validator with a full mempool refuses transactions, and these do not count. The run lasts from the send time
+        in the first transaction to the votes for the last one, whose median time is in the header of the next block.
         """
         pids = [process.pid for process in self._processes]
-        before = cpu_seconds(pids)
-        endpoints = ",".join(f"ws://{host}:{self._rpc}/v1/websocket" for host in self._hosts)
+        cpu_before = cpu_seconds(pids)
+        endpoints = ",".join(f"ws://{host}:{self._rpc_port}/v1/websocket" for host in self._hosts)
         subprocess.run(
-            [self._binaries / "load", "-c", "1", "-T", str(seconds), "-r", str(rate), "-s", str(size),
+            [PROGRAMS_DIR / "load", "-c", "1", "-T", str(seconds), "-r", str(rate), "-s", str(TRANSACTION_BYTES),
              "--broadcast-tx-method", "sync", "--endpoints", endpoints],
-            check=True, capture_output=True,
+            check=True, capture_output=True, timeout=120,
         )  # fmt: skip
-        wait_for(lambda: self._height() > self._seen + 1, "CometBFT commits something")
-        wait_for(self._is_drained, "CometBFT has committed what it took")
-        cpu = cpu_seconds(pids) - before
-        latencies: list[float] = []
-        sent, done = [], []
-        for block_time, transactions in self._blocks_since():
-            times = [_sent_at(base64.b64decode(item)) for item in transactions]
-            latencies += [block_time - at for at in times]
-            if times:
-                sent.append(min(times))
-                done.append(block_time)
-        return LoadRun(committed=len(latencies), seconds=max(done) - min(sent), cpu=cpu, latencies=tuple(latencies))
+        wait_for(lambda: min(self._heights()) > self._measured_height + 1, "CometBFT commits a block")
+        wait_for(self._is_drained, "CometBFT has committed all accepted transactions")
+        cpu_used = cpu_seconds(pids) - cpu_before
+        first_height, self._measured_height = self._measured_height + 1, min(self._heights())
+        blocks = [self._block(height) for height in range(first_height, self._measured_height + 1)]
+        send_times = [parse_send_time(base64.b64decode(item)) for block in blocks for item in _transactions(block)]
+        last_filled = max(index for index, block in enumerate(blocks) if _transactions(block))
+        decided = datetime.fromisoformat(blocks[last_filled + 1]["header"]["time"]).timestamp()
+        return LoadRun(committed=len(send_times), seconds=decided - min(send_times), cpu_seconds=cpu_used)
 
-    def wrong(self) -> str | None:
-        """Looks for transactions that are in the ledger twice, and for nodes with another result."""
-        transactions = [item for _, found in self._blocks(2, self._height()) for item in found]
-        if len(set(transactions)) != len(transactions):
-            return "a transaction was committed twice"
-        states = {
-            (answer["last_block_height"], answer["last_block_app_hash"])
-            for answer in (self._ask(number, "abci_info")["response"] for number in range(self._count))
-        }
-        return None if len(states) == 1 else f"the nodes of CometBFT differ: {sorted(states)}"
+    def verify(self) -> None:
+        """Fail if a transaction was committed twice, or if the validators have different states."""
+        heights = range(1, self._measured_height + 1)
+        transactions = [item for height in heights for item in _transactions(self._block(height))]
+        assert len(set(transactions)) == len(transactions), "CometBFT committed a transaction twice"
+        hashes = {self._call(host, "abci_info")["response"]["last_block_app_hash"] for host in self._hosts}
+        assert len(hashes) == 1, f"the CometBFT validators have different states: {hashes}"
 
-    def _heights(self) -> list[int] | None:
+    def _heights(self) -> list[int]:
+        return [int(self._call(host, "status")["sync_info"]["latest_block_height"]) for host in self._hosts]
+
+    def _is_connected(self) -> bool:
         try:
-            return [int(self._ask(n, "status")["sync_info"]["latest_block_height"]) for n in range(self._count)]
+            return all(int(self._call(host, "net_info")["n_peers"]) == len(self._hosts) - 1 for host in self._hosts)
         except OSError:
-            return None
-
-    def _height(self) -> int:
-        return min(self._heights() or [0])
-
-    def _is_joined(self) -> bool:
-        peers = [int(self._ask(number, "net_info")["n_peers"]) for number in range(self._count)]
-        return min(peers) == self._count - 1
+            return False
 
     def _is_drained(self) -> bool:
-        waiting = [int(self._ask(number, "num_unconfirmed_txs")["n_txs"]) for number in range(self._count)]
-        if any(waiting):
+        if any(int(self._call(host, "num_unconfirmed_txs")["n_txs"]) for host in self._hosts):
             return False
-        heights = self._heights() or []
-        # The block after the last one, which has none but is made because the application's hash has changed.
-        return len(set(heights)) == 1 and not self._block(heights[0])["data"]["txs"]
-
-    def _blocks_since(self) -> Iterator[tuple[float, list[str]]]:
-        """Yields what was committed since the last call."""
-        start, end = max(self._seen, 1), self._height()
-        self._seen = end
-        return self._blocks(start + 1, end)
-
-    def _blocks(self, start: int, end: int) -> Iterator[tuple[float, list[str]]]:
-        """Yields when each block with transactions was decided, and these."""
-        transactions: list[str] = []
-        for height in range(start, end + 1):
-            block = self._block(height)
-            if transactions:
-                yield _seconds(block["header"]["time"]), transactions
-            transactions = block["data"]["txs"] or []
+        # An empty block follows the last transactions, because they have changed the application's hash.
+        heights = self._heights()
+        return len(set(heights)) == 1 and not _transactions(self._block(heights[0]))
 
     def _block(self, height: int) -> dict[str, Any]:
-        return dict(self._ask(0, f"block?height={height}")["block"])
+        return self._call(self._hosts[0], f"block?height={height}")["block"]
 
-    def _ask(self, number: int, path: str) -> dict[str, Any]:
-        with urllib.request.urlopen(f"http://{self._hosts[number]}:{self._rpc}/{path}", timeout=30) as answer:
-            return dict(json.load(answer)["result"])
+    def _call(self, host: str, path: str) -> dict[str, Any]:
+        with urllib.request.urlopen(f"http://{host}:{self._rpc_port}/{path}", timeout=30) as response:
+            return json.load(response)["result"]
 
 
-def build(target: Path) -> Path:
-    """Builds the peer's programs once, and returns their folder; raises CometBftMissing that says why it cannot."""
-    target = target.resolve() / f"cometbft-{VERSION}"
-    if all((target / name).exists() for name in _PROGRAMS):
-        return target
+def build_programs() -> None:
+    """Build CometBFT, its load tool and the application, unless they exist already."""
+    if all((PROGRAMS_DIR / name).exists() for name in PACKAGES):
+        return
     if shutil.which("go") is None:
-        raise CometBftMissing("Go is needed to build CometBFT, and is not installed")
-    made = subprocess.run(
-        ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", f"{target}/", *_PROGRAMS.values()],
-        cwd=SOURCES,
+        raise FileNotFoundError("building CometBFT needs Go; install it, or choose other subjects with BENCH=")
+    subprocess.run(
+        ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", f"{PROGRAMS_DIR}/", *PACKAGES.values()],
+        cwd=Path(__file__).parent / "cometbft",
         env={**os.environ, "CGO_ENABLED": "0"},
-        capture_output=True,
-        text=True,
-        timeout=_BUILD_SECONDS,
-        check=False,
+        timeout=900,
+        check=True,
     )
-    if made.returncode != 0:
-        raise CometBftMissing(f"CometBFT cannot be built: {made.stderr.strip().splitlines()[-1]}")
-    return target
 
 
-def _seconds(time: str) -> float:
-    """Returns a time of the ledger, which has nanoseconds, in seconds since 1970."""
-    return datetime.fromisoformat(f"{time.rstrip('Z')[:26]}Z").timestamp()
+def parse_send_time(transaction: bytes) -> float:
+    """Return the Unix time in a transaction of the load tool, which is ``key=`` and a protobuf message in hex."""
+    message = Empty.FromString(bytes.fromhex(transaction.partition(b"=")[2].decode()))
+    (timestamp,) = (field.data for field in UnknownFieldSet(message) if field.field_number == 4)
+    return Timestamp.FromString(timestamp).ToNanoseconds() / 1e9
 
 
-def _sent_at(transaction: bytes) -> float:
-    """Returns when a transaction of the load tool was made, which it says in field 4 (a protobuf timestamp)."""
-    payload = bytes.fromhex(transaction.partition(b"=")[2].decode())
-    stamp = dict(_fields(payload))[4]
-    parts = dict(_fields(stamp if isinstance(stamp, bytes) else b""))
-    seconds, nanoseconds = parts.get(1, 0), parts.get(2, 0)
-    assert isinstance(seconds, int)
-    assert isinstance(nanoseconds, int)
-    return seconds + nanoseconds / 1e9
-
-
-def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yields the fields of a protobuf message that has only varints and bytes."""
-    position = 0
-    while position < len(data):
-        key, position = _varint(data, position)
-        value, position = _varint(data, position)
-        if key & 7 == 0:
-            yield key >> 3, value
-        else:
-            yield key >> 3, data[position : position + value]
-            position += value
-
-
-def _varint(data: bytes, position: int) -> tuple[int, int]:
-    value = shift = 0
-    while True:
-        byte = data[position]
-        position += 1
-        value |= (byte & 0x7F) << shift
-        shift += 7
-        if byte < 0x80:
-            return value, position
+def _transactions(block: dict[str, Any]) -> list[str]:
+    return block["data"]["txs"] or []

@@ -1,8 +1,6 @@
-"""How long a new node takes to be ready in a long world, against the same in a short one.
+"""The time that a new node needs to catch up with a world of 100,000 blocks.
 
-The node begins with an address and the hash of the genesis, fetches the newest snapshot from the one validator, and is
-ready when it has the last block. How long the long world is depends on the machine, which has ``PREPARE_SECONDS`` to
-make its blocks.
+Building that world takes minutes, so it is cached in build/. ``python -m tests.bench.joining`` only fills the cache.
 """
 
 from __future__ import annotations
@@ -10,100 +8,98 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import itertools
-import os
-import sys
+import shutil
+import statistics
 import time
-import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
+from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.ledger.solo import solo_block
+from agentworld_core.messages import Genesis
+from agentworld_core.planning.cluster import NEW_WORLD
+from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.observer import Origin, observe
-from tests.bench.harness import Case, LeftOut, Setting
-from tests.bench.material import VALIDATOR
-from tests.bench.processes import free_ports, programs, wait_for
-from tests.bench.scaling import PARAMETERS, Chain
-from tests.unit.node.material import WORLD, Material
+from agentworld_node.storage.files import File, FileSystem
+from tests.bench.report import ROOT, Result
+from tests.bench.validators import Validators
+from tests.bench.workloads import plain_actions
+from tests.unit.node.material import WORLD, make_genesis, signer
 from tests.unit.node.running import eventually
 
-SHORT, LONG = 1_000, 100_000
-STEP = 500
-PREPARE_SECONDS = int(os.environ.get("PREPARE_SECONDS", "150"))
-INTERVAL = 250
-"""Blocks between snapshots. Both worlds end at one, so that a new node executes none.
-
-Before it is ready it fetches the blocks since the snapshot before, which are as many in both.
-"""
-PATIENCE = 120.0
-_numbers = itertools.count()
+HEIGHT = 100_000
+PARAMETERS = dataclasses.replace(NEW_WORLD, leaseless=True)
 
 
-def cases(setting: Setting) -> Iterator[Case | LeftOut]:
-    """Yields the time of a node that joins, by the height."""
-    short = World(setting.folder / "short", height=setting.size(SHORT, 2 * INTERVAL))
-    long = World(setting.folder / "long", height=setting.size(LONG, 3 * INTERVAL))
-    with programs([short.command, long.command], setting.folder / "joined"):
-        # What a node does for the first time after its start is not measured.
-        for world in (short, long):
-            wait_for(world.is_ready, f"the world of {world.height} blocks is ready")
-            world.join()
-        yield Case(
-            id="joining",
-            case=f"a new node is ready in a world of {long.height:,} blocks",
-            peer=f"of {short.height:,} blocks",
-            ours=long.join,
-            theirs=short.join,
-            goal=1.3,
-            kind="cost",
-            check=lambda: long.wrong() or short.wrong(),
+def measure_join(work_dir: Path, quick: bool) -> list[Result]:
+    height, joins = (300, 1) if quick else (HEIGHT, 7)
+    history_dir = prepare_history(work_dir if quick else ROOT / "build", height)
+    world = Validators(work_dir / "world", count=1, parameters=PARAMETERS)
+    shutil.copytree(history_dir / "data", world.data_dir)
+    shutil.copy(history_dir / "genesis.cbor", world.material.genesis_file)
+    origin = Origin(
+        world_id=WORLD,
+        genesis_hash=genesis_hash(decode(Genesis, world.material.genesis_file.read_bytes())),
+        peers=[f"127.0.0.1:{port}" for port in world.p2p_ports.values()],
+    )
+    with world:
+        # The first join warms up the validator and this process, and does not count.
+        _, *seconds = [asyncio.run(join(origin, work_dir / f"node-{n}", height)) for n in range(1 + joins)]
+    case = f"World of {height:,} blocks: time until a new node is ready"
+    return [Result(id="join", case=case, ours=statistics.median(seconds), unit="s")]
+
+
+async def join(origin: Origin, data_dir: Path, height: int) -> float:
+    """Return the seconds until a node with an empty data directory has the last block and is ready."""
+    started = time.perf_counter()
+    async with observe(origin, folder=data_dir) as observer:
+        node = observer.node
+        await eventually(
+            lambda: node.ledger.height == height and node.not_ready() is None, seconds=120, what="the new node is ready"
         )
+        seconds = time.perf_counter() - started
+        begun_at = node.ledger.begun_at
+    assert height - begun_at < PARAMETERS.snapshot_interval, f"the node began at {begun_at}, not at the last snapshot"
+    return seconds
 
 
-class World:
-    """A world of one validator, whose data folder has so many blocks, or as many as can be made in time."""
+def prepare_history(cache_dir: Path, height: int) -> Path:
+    """Return a directory with the genesis and the data of a world of this height. Build any blocks that are missing."""
+    history_dir = cache_dir / f"bench-history-v{PARAMETERS.rules}-{height}"
+    genesis_file = history_dir / "genesis.cbor"
+    if not genesis_file.exists():
+        history_dir.mkdir(parents=True, exist_ok=True)
+        genesis_file.write_bytes(encode(make_genesis(["v0"], PARAMETERS)))
+    # This part is not measured, and syncing each block would only make it slower.
+    with (
+        mock.patch.object(File, "sync", _skip_sync),
+        mock.patch.object(FileSystem, "sync_folder", _skip_sync),
+        mock.patch.object(FileSystem, "synchronous", "OFF"),
+    ):
+        asyncio.run(_commit_blocks(history_dir / "data", decode(Genesis, genesis_file.read_bytes()), height))
+    return history_dir
 
-    def __init__(self, folder: Path, *, height: int):
-        folder.mkdir()
-        self._folder = folder
-        self._begun: set[int] = set()
-        parameters = dataclasses.replace(PARAMETERS, snapshot_interval=INTERVAL)
-        material = Material(folder, validators=[VALIDATOR], parameters=parameters)
-        p2p, self._http = free_ports(2)
-        config = material.config(VALIDATOR, p2p_port=p2p, http_port=self._http)
-        self.command = [sys.executable, "-m", "agentworld_node", "node", "--log-level", "warning"]
-        self.command += ["--config", str(material.write_config(config))]
-        self._origin = Origin(world_id=WORLD, genesis_hash=genesis_hash(material.genesis), peers=[f"127.0.0.1:{p2p}"])
-        deadline = time.monotonic() + PREPARE_SECONDS
-        with Chain(Path(config.data_folder), material.genesis, min(STEP, height)) as chain:
-            while chain.height < height and time.monotonic() < deadline:
-                chain.grow(min(chain.height + STEP, height))
-            self.height = chain.height
 
-    def is_ready(self) -> bool:
-        """True when the validator serves."""
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._http}/readyz"):
-                return True
-        except OSError:
-            return False
+def _skip_sync(*_: object, **__: object) -> None:
+    """Do nothing. A Mock would record each of the calls."""
 
-    def join(self) -> float:
-        """Returns the seconds until a new node is ready."""
-        return asyncio.run(self._join())
 
-    def wrong(self) -> str | None:
-        """Says whether a new node did not begin at the newest snapshot."""
-        return None if self._begun == {self.height} else f"at height {self.height} nodes began at {self._begun}"
+async def _commit_blocks(data_dir: Path, genesis: Genesis, height: int) -> None:
+    """Execute, certify and store blocks of one action each, as the world's only validator would."""
+    ledger, validator_key = Ledger.open(data_dir, genesis), signer("v0")
+    try:
+        if ledger.height == height:
+            return
+        print(f"building blocks {ledger.height + 1:,} to {height:,} in {data_dir}", flush=True)
+        for action in itertools.islice(plain_actions(), ledger.height, height):
+            bundle, execution = solo_block(ledger.chain, [action], validator_key, time_ms=ledger.chain.time_ms + 1)
+            assert execution.receipts[0].ok, execution.receipts[0]
+            await ledger.apply(bundle, execution=execution)
+        await ledger.settle()
+    finally:
+        ledger.close()
 
-    async def _join(self) -> float:
-        began = time.perf_counter()
-        async with observe(self._origin, folder=self._folder / f"node-{next(_numbers)}") as observer:
-            node = observer.node
-            await eventually(
-                lambda: node.ledger.height == self.height and node.not_ready() is None,
-                seconds=PATIENCE,
-                what="the new node",
-            )
-            taken = time.perf_counter() - began
-            self._begun.add(node.ledger.begun_at)
-        return taken
+
+if __name__ == "__main__":
+    print(prepare_history(ROOT / "build", HEIGHT))

@@ -1,118 +1,48 @@
-"""What the benchmarks that start processes of their own share: free ports, processor time, and an orderly end."""
+"""Start, measure and stop the processes of a benchmark."""
 
 from __future__ import annotations
 
 import os
-import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-
-_TICKS = os.sysconf("SC_CLK_TCK")
-_POLL_SECONDS = 0.05
 
 
 @dataclass(frozen=True, kw_only=True)
 class LoadRun:
-    """What a load came to: ``latencies`` and ``seconds`` by the clock, ``cpu`` seconds of all nodes together."""
+    """The outcome of a load. ``cpu_seconds`` is the sum over all nodes, and there is one latency for each request."""
 
     committed: int
     seconds: float
-    cpu: float
-    latencies: tuple[float, ...]
+    cpu_seconds: float
+    latencies: Sequence[float] = ()
 
     @property
-    def cost(self) -> float:
-        """Seconds by the clock for each committed action."""
-        return self.seconds / self.committed
+    def rate(self) -> float:
+        return self.committed / self.seconds
 
     @property
-    def cpu_cost(self) -> float:
-        """Processor seconds of all nodes for each committed action."""
-        return self.cpu / self.committed
+    def cpu_per_action(self) -> float:
+        return self.cpu_seconds / self.committed
 
-    def latency(self, share: float) -> float:
-        """The latency that so large a share of the actions does not exceed."""
+    def latency(self, quantile: float) -> float:
         ordered = sorted(self.latencies)
-        return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
+        return ordered[min(len(ordered) - 1, int(quantile * len(ordered)))]
 
 
-class Program:
-    """A process that is told what to do on standard input, and answers on standard output, in lines."""
-
-    def __init__(self, command: Sequence[str], log: Path):
-        self._log = log
-        with log.open("wb") as errors:
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors)
-
-    def tell(self, line: str) -> None:
-        """Sends a line."""
-        assert self.process.stdin is not None
-        self.process.stdin.write(f"{line}\n".encode())
-        self.process.stdin.flush()
-
-    def answer(self) -> str:
-        """Returns the next line; raises ChildProcessError with the end of the log when the process has ended."""
-        assert self.process.stdout is not None
-        line = self.process.stdout.readline().decode().strip()
-        if not line:
-            raise ChildProcessError(f"{self.process.args!r} has ended: {self._log.read_text()[-2000:]}")
-        return line
+def start(command: Sequence[str | Path], log_file: Path) -> subprocess.Popen[bytes]:
+    with log_file.open("wb") as log:
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 
-@contextmanager
-def programs(commands: Sequence[Sequence[str]], folder: Path) -> Iterator[list[Program]]:
-    """Starts programs, whose logs are in the folder, and ends them."""
-    folder.mkdir(parents=True, exist_ok=True)
-    started: list[Program] = []
-    try:
-        for number, command in enumerate(commands):
-            started.append(Program(command, folder / f"{number}.log"))
-        yield started
-    finally:
-        end_all([program.process for program in started])
-        for program in started:
-            for pipe in (program.process.stdin, program.process.stdout):
-                if pipe is not None:
-                    pipe.close()
-
-
-def free_ports(count: int, *, host: str = "127.0.0.1") -> list[int]:
-    """Returns ports that nobody listens on, all different."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for one in sockets:
-            one.bind((host, 0))
-        return [int(one.getsockname()[1]) for one in sockets]
-    finally:
-        for one in sockets:
-            one.close()
-
-
-def cpu_seconds(pids: Iterable[int]) -> float:
-    """Returns the processor time that these processes have used so far, with all their threads."""
-    total = 0
-    for pid in pids:
-        fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
-        total += int(fields[11]) + int(fields[12])
-    return total / _TICKS
-
-
-def memory_mib(pid: int, part: str = "VmRSS") -> float:
-    """Returns the memory that a process has in use, or a part of it by its name in ``/proc``."""
-    lines = Path(f"/proc/{pid}/status").read_text(encoding="ascii").splitlines()
-    return next(int(line.split()[1]) / 1024 for line in lines if line.startswith(part))
-
-
-def end_all(processes: Sequence[subprocess.Popen[bytes]], *, seconds: float = 10.0) -> None:
-    """Ends processes: asked first, and killed when they do not."""
+def stop_all(processes: Sequence[subprocess.Popen[bytes]], *, seconds: float = 10.0) -> None:
+    """Terminate the processes, and kill any that are still running after the grace period."""
     for process in processes:
-        if process.poll() is None:
-            process.send_signal(signal.SIGTERM)
+        process.terminate()
     deadline = time.monotonic() + seconds
     for process in processes:
         try:
@@ -122,10 +52,29 @@ def end_all(processes: Sequence[subprocess.Popen[bytes]], *, seconds: float = 10
             process.wait()
 
 
-def wait_for(look: Callable[[], bool], what: str, *, seconds: float = 120.0) -> None:
-    """Returns once the condition holds; raises TimeoutError that says what was waited for."""
+def free_ports(count: int, *, host: str = "127.0.0.1") -> list[int]:
+    with ExitStack() as stack:
+        return [stack.enter_context(socket.create_server((host, 0))).getsockname()[1] for _ in range(count)]
+
+
+def cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the user and system time that these processes have used so far, in all their threads."""
+    ticks = 0
+    for pid in pids:
+        fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
+        ticks += int(fields[11]) + int(fields[12])
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def memory_mib(pid: int, field: str = "VmRSS") -> float:
+    """Return a memory size from /proc/PID/status, by default the resident memory."""
+    lines = Path(f"/proc/{pid}/status").read_text(encoding="ascii").splitlines()
+    return next(int(line.split()[1]) / 1024 for line in lines if line.startswith(field))
+
+
+def wait_for(condition: Callable[[], bool], description: str, *, seconds: float = 120.0) -> None:
     deadline = time.monotonic() + seconds
-    while not look():
+    while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"after {seconds:g} s still waiting: {what}")
-        time.sleep(_POLL_SECONDS)
+            raise TimeoutError(f"waited {seconds:g} s in vain until {description}")
+        time.sleep(0.05)

@@ -10,8 +10,7 @@ import pytest
 
 from agentworld_client.clock import unix_ms
 from localcluster.images import from_scratch
-from tests.bench.alerts import alertmanager_command, alertmanager_root
-from tests.bench.debian import PeerMissing
+from tests.e2e.alertmanager import alertmanager_command, alertmanager_root
 from tests.e2e.kube import IMAGES, PATIENCE_SECONDS, SYSTEM, Body, Cluster, Namespace, RunningWorld, wait_until, world
 
 pytestmark = pytest.mark.long
@@ -71,11 +70,7 @@ def receiver(name: str, image: str, command: list[str]) -> Body:
 @pytest.fixture(scope="module")
 def ward(cluster: Cluster) -> Iterator[RunningWorld]:
     """A world with two sinks, of which the webhook is dead."""
-    try:
-        root = alertmanager_root()
-    except PeerMissing as missing:
-        pytest.skip(str(missing))
-    from_scratch(ALERTMANAGER, root, ["--workingdir", "/"])
+    from_scratch(ALERTMANAGER, alertmanager_root(), ["--workingdir", "/"])
     cluster.tool("load", ALERTMANAGER)
     namespace = Namespace(cluster, "ward")
     namespace.create()

@@ -1,15 +1,15 @@
-"""Benchmarks, run so small that their figures mean nothing: what they compute is right."""
+"""Run benchmarks with tiny sizes, so that a change of the node that breaks them is noticed."""
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
-from tests.bench.__main__ import run
-from tests.bench.harness import Setting
+from tests.bench.__main__ import main
 
 
-def test_a_smoke_run_is_correct(tmp_path: Path):
-    names = ["codec", "native", "storage", "admission", "state", "sandbox", "reconcile"]
-    results = list(run(names, Setting(tmp_path, quick=True)))
-    assert [result.case for result in results if not result.correct] == []
-    assert {result.id for result in results} >= {"codec", "admission", "state"}
+def test_a_quick_run_succeeds(tmp_path: Path) -> None:
+    assert main(["--quick", "--only", "memory,join"], root=tmp_path) == 0
+    rows = json.loads((tmp_path / "build/bench.json").read_text())
+    assert [row["id"] for row in rows] == ["memory", "memory", "join"]
+    assert all(row["ours_seconds"] > 0 for row in rows)

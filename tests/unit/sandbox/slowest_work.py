@@ -1,6 +1,6 @@
 """Print the CPU time for each unit of fuel of the slowest known work, as the table in docs/limits.md.
 
-Run ``python -m tests.bench.work``.
+Run ``python -m tests.unit.sandbox.slowest_work``.
 """
 
 from __future__ import annotations

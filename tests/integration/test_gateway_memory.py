@@ -1,14 +1,13 @@
 """Peak memory of a real gateway while its clients use all of its limits at once.
 
-``python -m tests.bench.client_memory`` starts a world on loopback, and adds one kind of client after the other. The
-clients read nothing, and come from many addresses. After each kind, a client that does read fetches a state page.
+The test starts a world on loopback, and adds one kind of client after the other. The clients read nothing, and come
+from many addresses. After each kind, a client that does read fetches a state page.
 The world has the limits of the example in docs/kubernetes.md, and its state and mempool are nearly full.
-The exit code is 1 if the gateway has exceeded the memory limit of that example.
+Run pytest with ``-s`` to see the memory after each step.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import gzip
 import json
@@ -16,8 +15,6 @@ import os
 import re
 import signal
 import socket
-import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -26,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
 from agentworld_client.submit import Agent
 from agentworld_client.system_errors import raise_open_files
@@ -183,16 +181,8 @@ async def measure(folder: Path, data: Any) -> int:
         return memory_mib(pid, "VmHWM")
 
 
-def main() -> None:
-    """Measure once."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--data", choices=OBJECT_DATA, default="text", help="the content of the objects in the blocks")
-    arguments = parser.parse_args()
+@pytest.mark.long
+@pytest.mark.parametrize("content", OBJECT_DATA)
+async def test_a_gateway_stays_below_the_memory_limit_of_the_example(tmp_path: Path, content: str) -> None:
     raise_open_files()
-    with tempfile.TemporaryDirectory() as folder:
-        peak_mib = asyncio.run(measure(Path(folder), OBJECT_DATA[arguments.data]))
-    sys.exit(0 if peak_mib < LIMIT_MIB else 1)
-
-
-if __name__ == "__main__":
-    main()
+    assert await measure(tmp_path, OBJECT_DATA[content]) < LIMIT_MIB

@@ -1,0 +1,59 @@
+"""Endless streams of signed actions. Each agent has its own key, and the agents act in turn."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterator
+
+from agentworld_client.submit import Agent
+from agentworld_core.hashing import digest
+from agentworld_core.messages import ActionEnvelope
+from agentworld_core.signing import Ed25519Signer
+from agentworld_core.world.actions import make_action, sign_action
+from tests.unit.node.material import WORLD
+
+# With few agents, two actions of one agent would be in flight at different validators, and could arrive out of order.
+PLAIN_AGENTS = 2_048
+# After these actions, every agent has something to sell and can find something to buy.
+TOWN_SETUP = ("agent.register", "town.work", "town.work", "town.sell")
+TOWN_HABITS = ("town.work", "town.sell", "town.buy", "town.tell")
+
+
+def _signer(name: str) -> Ed25519Signer:
+    return Ed25519Signer(digest(name.encode()))
+
+
+def plain_actions() -> Iterator[ActionEnvelope]:
+    """Yield the registrations of ``PLAIN_AGENTS`` agents, and then moves of about 280 bytes."""
+    signers = [_signer(f"agent-{number}") for number in range(PLAIN_AGENTS)]
+    for number in itertools.count():
+        is_new = number < PLAIN_AGENTS
+        action = make_action(
+            world_id=WORLD,
+            actor_id=f"agent-{number % PLAIN_AGENTS}",
+            kind="agent.register" if is_new else "agent.move",
+            payload={"position": [0, 0]} if is_new else {"to": [number, -number]},
+            nonce=1 + number // PLAIN_AGENTS,
+            timestamp_ms=1_700_000_000_000 + number,
+        )
+        yield sign_action(action, signers[number % PLAIN_AGENTS])
+
+
+def town_actions(population: int) -> Iterator[ActionEnvelope]:
+    """Yield actions for examples/town, on a map where an agent has three neighbours on average."""
+    rng, side = random.Random(1), round(10 * population**0.5)
+    positions = [[rng.randrange(side), rng.randrange(side)] for _ in range(population)]
+    offsets = [rng.randrange(len(TOWN_HABITS)) for _ in range(population)]
+    agents = [Agent(_signer(f"p{n:05}"), world_id=WORLD, actor_id=f"p{n:05}") for n in range(population)]
+    for day in itertools.count():
+        for agent, position, offset in zip(agents, positions, offsets, strict=True):
+            kind = TOWN_SETUP[day] if day < len(TOWN_SETUP) else TOWN_HABITS[(day + offset) % len(TOWN_HABITS)]
+            goods = ("bread", "wood", "wool")[position[0] // 10 % 3]
+            payloads = {
+                "agent.register": {"position": position},
+                "town.sell": {"goods": goods, "price": 1},
+                "town.buy": {"goods": goods, "most": 1},
+                "town.tell": {"news": f"day {day}"},
+            }
+            yield agent.act(kind, payloads.get(kind, {}))

@@ -1,0 +1,88 @@
+"""What a benchmark run writes to build/bench.json and to the documentation."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.bench import __main__ as bench
+from tests.bench.cometbft_peer import parse_send_time
+from tests.bench.report import BEGIN, END, PAGE, README, ROOT, Result, publish, read_generated, select_headlines
+
+TOWN = Result(id="town", case="CPU", ours=0.5, unit="cores", headline=True)
+MEMORY = Result(id="memory", case="at the start", ours=200, unit="MiB")
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    (tmp_path / "docs").mkdir()
+    for name in (PAGE, README):
+        (tmp_path / name).write_text(f"before\n{BEGIN}\n{END}\nafter\n")
+    return tmp_path
+
+
+def table_after(root: Path, result: Result, machine: str) -> str:
+    publish([result], machine, subjects=["town", "memory"], root=root)
+    return read_generated(root / PAGE)
+
+
+def test_the_readme_repeats_the_headline_rows_of_the_table() -> None:
+    assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / PAGE)).strip()
+
+
+def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
+    table_after(root, Result(id="memory", case="at the start", ours=300, unit="MiB"), "machine A")
+    table_after(root, TOWN, "machine A")
+    assert table_after(root, MEMORY, "machine A").splitlines()[4:] == [
+        "| `town` | CPU | **0.5 cores** |  |",
+        "| `memory` | at the start | 200 MiB |  |",
+    ]
+    readme = (root / README).read_text()
+    assert readme.startswith("before\n")
+    assert readme.endswith(f"| `town` | CPU | **0.5 cores** |  |\n\n{END}\nafter\n")
+
+
+def test_rows_from_another_machine_are_dropped(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    table_after(root, TOWN, "machine A")
+    table = table_after(root, MEMORY, "machine B")
+    assert table.startswith("Measured on machine B.")
+    assert "| `town` | not measured" in table
+    assert "cores" not in table + read_generated(root / README)
+    assert "machine A" in capsys.readouterr().out
+
+
+def test_a_quick_run_publishes_nothing(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [TOWN])
+    assert bench.main(["--quick", "--only", "town"], root) == 0
+    assert read_generated(root / PAGE) == read_generated(root / README) == ""
+
+
+def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> list[Result]:
+        raise TimeoutError("no block")
+
+    compared = Result(
+        id="cometbft", case="rate", ours=40, theirs=10, unit="actions/s", peer="peer", ratios=[2, 4, 8], goal=3
+    )
+    monkeypatch.setattr(bench, "SUBJECTS", {"town": fail, "memory": fail, "cometbft": lambda *_: [compared]})
+    assert bench.main([], root) == 1
+    failed, kept = json.loads((root / "build/bench.json").read_text())
+    assert (failed["id"], failed["correct"], failed["ratio"]) == ("town", False, 0)
+    assert (kept["correct"], kept["ratio"], kept["iqr"], kept["met"]) == (True, 4, [3, 6], True)
+    table = read_generated(root / PAGE)
+    assert "| `town` | not measured" in table
+    assert "| 40 actions/s | 4.00 times as fast as peer (10 actions/s); 3 pairs range from 2.00 to 8.00 |" in table
+
+
+def test_an_unknown_subject_is_refused_with_the_choices(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        bench.main(["--only", "town,codec"])
+    assert "unknown subject codec; choose from town, memory" in capsys.readouterr().err
+
+
+def test_the_send_time_is_read_from_a_cometbft_transaction() -> None:
+    timestamp = bytes.fromhex("0880b0b5c7061080cab5ee01")  # 1760385024 s and 500000000 ns
+    message = bytes.fromhex("080110e80718fa0122") + bytes([len(timestamp)]) + timestamp + bytes.fromhex("2a02abcd")
+    assert parse_send_time(b"a=" + message.hex().encode()) == pytest.approx(1760385024.5, abs=0.001)
