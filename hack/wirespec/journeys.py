@@ -10,6 +10,7 @@ from agentworld_core.consensus.offers import OFFER_BYTES
 from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.ledger.block import CHUNK_LIMIT, MANIFEST_LIMIT
 from agentworld_core.ledger.chain import SEGMENT_LIMIT
+from agentworld_core.ledger.preview import PREVIEW_BYTES
 from agentworld_core.ordering import origins
 from agentworld_core.world.modules.records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES
@@ -45,6 +46,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
         Journey(GOSSIP, "`aw.<world>.consensus.proposal`", validator.PROPOSAL_LIMIT),
         Journey(ROW, "`signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
     ),
+    "block_preview": (Journey(GOSSIP, "`aw.<world>.consensus.preview`", PREVIEW_BYTES),),
     "proposal_offer": (Journey(GOSSIP, "`aw.<world>.consensus.offer`", OFFER_BYTES),),
     "omissions": (Journey(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
     "vote": (Journey(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),

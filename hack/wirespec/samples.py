@@ -25,6 +25,7 @@ from agentworld_core.ledger.chain import ChainState, Journal
 from agentworld_core.ledger.first_state import FirstState
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.omissions import Omission, Omissions
+from agentworld_core.ledger.preview import preview_of
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
 from agentworld_core.membership.revocation import set_hash
@@ -278,6 +279,7 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield from _comparison_samples(world)
     yield "two actions in one message", Actions(world.actions[:2])
     yield "the client and the sender of one key", ActionOrigins((world.actions[0].public_key,), (7,), (12,))
+    yield "a block with one action", preview_of(7, world.actions[0].timestamp_ms, world.actions[:1])
     yield "an action that timed out", Omissions(7, (Omission(world.actions[0].action_id, "town", True),))
     yield "a beat that raised an error", Omission(None, None, False)
     yield from _stored_samples(world)

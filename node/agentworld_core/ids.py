@@ -92,6 +92,7 @@ TOPICS = (
     "membership.draft",
     "membership.revoke",
     "membership.reconcile",
+    "consensus.preview",
     "consensus.proposal",
     "consensus.offer",
     "consensus.omissions",

@@ -21,6 +21,14 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_actions_committed_total": ("counter", "Actions in committed blocks"),
     "agentworld_blocks_committed_total": ("counter", "Committed blocks"),
     "agentworld_actions_refused_total": ("counter", "Submitted actions refused, by code"),
+    "agentworld_block_previews_total": (
+        "counter",
+        "Block previews that this validator received from the proposer, by outcome: used or discarded",
+    ),
+    "agentworld_actions_deferred_total": (
+        "counter",
+        "Gossiped actions whose check was deferred, by outcome: committed first, or checked later",
+    ),
     "agentworld_actions_expired_total": ("counter", "Actions that waited longer than mempool.expiry"),
     "agentworld_actions_set_aside_total": (
         "counter",

@@ -81,6 +81,24 @@ class ConsensusEngine:
         return self._voting is not None and self._voting.is_validator
 
     @property
+    def proposer(self) -> str | None:
+        """The validator that may propose in this round; None if this node knows of none."""
+        voting = self._voting
+        if voting is None:
+            return None
+        return self._proposers.live(voting.round, height=voting.height, directory=voting.directory)
+
+    @property
+    def is_follower(self) -> bool:
+        """True when this node does not expect to propose soon: it is no validator, or another one holds the lease."""
+        voting = self._voting
+        if voting is None:
+            return False
+        if not voting.is_validator:
+            return True
+        return not self._proposers.rotates(voting.round) and self.proposer not in (None, voting.own_id)
+
+    @property
     def highest_term(self) -> int:
         """The highest term seen in a lease, a round or the chain. A new lease needs a higher one to be of use."""
         if self._voting is None:

@@ -113,7 +113,7 @@ def assemble_block(
     failures: list[Failure] = []
     overflowed = beat_only = False
     is_timed = True
-    actions = actions[: _count_fitting(actions)]
+    actions = actions[: count_fitting(actions)]
     while True:
         trial = _Trial(chain, actions, header, clock, is_timed=is_timed)
         try:
@@ -154,7 +154,7 @@ def assemble_block(
         actions, beat_only, is_timed = actions[:count], trial.has_beat and count == 0, False
 
 
-def _count_fitting(actions: Sequence[ActionEnvelope]) -> int:
+def count_fitting(actions: Sequence[ActionEnvelope]) -> int:
     """Return how many actions fit a proposal by their size, so that no trial is wasted on finding that out."""
     sizes = list(accumulate(map(len, map(encode, actions))))
     return max(1, bisect_right(sizes, PROPOSAL_BYTES - _BLOCK_BYTES))

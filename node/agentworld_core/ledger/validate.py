@@ -16,6 +16,7 @@ from agentworld_core.consensus.certificates import check_certificate, round_of
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, StateMismatch, TooLarge, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import (
+    EarlyExecution,
     Execution,
     HeaderInput,
     action_root_of,
@@ -54,15 +55,23 @@ id a block with an invalid signature would be valid on some nodes and invalid on
 
 
 def check_block(
-    chain: ChainState, block: WorldBlock, batch: ActionBatch, *, verified: Verified | None = None
+    chain: ChainState,
+    block: WorldBlock,
+    batch: ActionBatch,
+    *,
+    verified: Verified | None = None,
+    early: EarlyExecution | None = None,
 ) -> Execution:
     """Returns the execution of a valid block, or raises a typed error. The certificate is not checked.
 
-    ExecutionMismatch means that all signatures are valid and the result of the execution differs.
+    ExecutionMismatch means that all signatures are valid and the result of the execution differs. The batch is not
+    executed again if ``early`` is an execution of the same inputs.
     """
     _check_place(chain, block)
     _check_inputs(chain, block, batch, verified)
-    execution = execute(chain, batch, HeaderInput.of(block), action_root=block.action_root)
+    execution = None if early is None else early.for_block(chain, block, batch)
+    if execution is None:
+        execution = execute(chain, batch, HeaderInput.of(block), action_root=block.action_root)
     _compare(block, execution.block)
     return execution
 
@@ -159,7 +168,7 @@ def _check_inputs(
         verify(batch, _proposers_key(directory, batch))
         with _naming(None, "directory"):
             scheduled = plan_directory_change(chain, batch.directory, time_ms=block.timestamp_ms)
-        _check_actions(batch, chain.parameters, verified)
+        check_actions(batch, chain.parameters, verified)
     return scheduled
 
 
@@ -208,7 +217,7 @@ def _check_batch_fields(block: WorldBlock, batch: ActionBatch) -> None:
         raise HashMismatch(says, field="block.action_root", value=block.action_root)
 
 
-def _check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified | None) -> None:
+def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified | None) -> None:
     """Raises unless the actions are within the limits, distinct and valid, and have the batch id.
 
     The size of a batch is that of its encoded actions, as in ``ordering.mempool``.

@@ -156,11 +156,6 @@ class Mempool:
         """Returns the waiting action of that id with its source and times, or None."""
         return self._arrivals.get(action_id)
 
-    def waiting(self, action: ActionEnvelope) -> ActionEnvelope:
-        """Returns the waiting copy of the action if both are equal in every byte: its cached values save work."""
-        known = self.get(action.action_id)
-        return known.action if known is not None and encode(known.action) == encode(action) else action
-
     def of_actor(self, actor_id: str) -> list[ActionEnvelope]:
         """Return the waiting actions of one actor, for each key in the order of their nonces."""
         actors = self._actors.get(actor_id, {}).values()
@@ -263,6 +258,11 @@ class Mempool:
 
     def _find_client(self, source: str, client: int) -> Queue:
         return (self._ordinary.find(source) or _EMPTY).find(client) or _EMPTY
+
+    def has_ample_room(self, count: int, size: int) -> bool:
+        """Return whether a quarter of the mempool would still be free with ``count`` more actions of ``size`` bytes."""
+        limits = self.limits
+        return len(self) + count <= limits.max_actions * 3 // 4 and self.bytes + size <= limits.max_bytes * 3 // 4
 
     def _is_crowded(self, held_by_source: int, size: int, key: _Key | None) -> bool:
         """Return whether any limit is near. Otherwise no action is refused, and the hot path can skip the details."""

@@ -247,7 +247,7 @@ async def receipt(request: web.Request) -> web.Response:
     action_id = check_hash(request.match_info["action_id"], field="action_id")
     node, full = request.app[NODE], flag(request, "full")
     try:
-        found = node.gateway.receipt(action_id)
+        found = await node.gateway.receipt(action_id)
     except NotFound:
         earlier = await node.history.receipt(action_id) if node.ledger.first_height > 1 else None
         if earlier is None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from agentworld_client.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ledger.assembly import Assembly, assemble_block, time_before_beat
+from agentworld_core.ledger.assembly import Assembly, assemble_block, count_fitting, time_before_beat
 from agentworld_core.ledger.block import Execution, HeaderInput, reissue_block
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.deadline import DEADLINE_MS, Clock
@@ -27,6 +27,19 @@ CLOCK = Clock(wall_ms=monotonic_ms, cpu_ms=lambda: time.thread_time_ns() // 1_00
 
 
 @dataclass(frozen=True, kw_only=True)
+class BlockPlan:
+    """The inputs of the next block, as chosen before its execution."""
+
+    header: HeaderInput
+    actions: Sequence[ActionEnvelope]
+    directory: Directory | None
+    #: the number of actions that were ready, including the ones that must wait for a later block
+    waiting: int
+    #: the actions that were left out because they had been set aside before
+    skipped: Sequence[Omission]
+
+
+@dataclass(frozen=True, kw_only=True)
 class BuiltBlock:
     """A signed block with its batch and execution, and the actions or the beat that were left out of it."""
 
@@ -39,7 +52,7 @@ class BuiltBlock:
 
 
 class BlockBuilder:
-    """Build the blocks of one proposer. ``build`` may run in a worker thread, but only one call at a time."""
+    """Build the blocks of one proposer. ``build`` may run in a worker thread. Calls must not overlap."""
 
     def __init__(self) -> None:
         self._sizer = BlockSizer()
@@ -48,30 +61,33 @@ class BlockBuilder:
         self._slow_block: BuiltBlock | None = None
         self._actions_first = False
 
-    def build(
-        self,
-        chain: ChainState,
-        header: HeaderInput,
-        actions: Sequence[ActionEnvelope],
-        directory: Directory | None,
-        signer: Ed25519Signer,
-    ) -> BuiltBlock:
-        """Return the next block, with as many of the first ``actions`` as it can hold."""
-        reissued = self._reissue_slow_block(header, directory, signer)
-        if reissued is not None:
-            return reissued
-        if chain.sandbox is not None:
-            warm_up(chain.tree, chain.sandbox)  # compiling a module must not count as the time of an action
-        if self._actions_first and actions:
+    def plan(
+        self, chain: ChainState, header: HeaderInput, waiting: Sequence[ActionEnvelope], directory: Directory | None
+    ) -> BlockPlan:
+        """Choose the time and the actions to try for the next block, without executing anything."""
+        if self._actions_first and waiting:
             # The last beat left no room for actions. If it is already due again, actions would wait for ever.
             header = dataclasses.replace(header, timestamp_ms=time_before_beat(chain, header.timestamp_ms))
+        waiting, skipped = self._skip_set_aside(waiting, monotonic_ms())
+        actions = waiting[: self._sizer.limit]
+        return BlockPlan(
+            header=header,
+            actions=actions[: count_fitting(actions)],
+            directory=directory,
+            waiting=len(waiting),
+            skipped=skipped,
+        )
+
+    def build(self, chain: ChainState, plan: BlockPlan, signer: Ed25519Signer) -> BuiltBlock:
+        """Return the next block, with as many of the planned actions as it can hold."""
+        if chain.sandbox is not None:
+            warm_up(chain.tree, chain.sandbox)  # compiling a module must not count as the time of an action
         started_ms, started_cpu = monotonic_ms(), time.process_time()
-        actions, skipped = self._skip_set_aside(actions, started_ms)
-        assembly = _assemble(chain, actions[: self._sizer.limit], header, signer, directory)
+        assembly = _assemble(chain, plan.actions, plan.header, signer, plan.directory)
         now_ms = monotonic_ms()
-        self._sizer.record(assembly, waiting=len(actions))
+        self._sizer.record(assembly, waiting=plan.waiting)
         self._actions_first = assembly.beat_only
-        omissions = (*self._record_failures(assembly, now_ms), *skipped)[:MAX_OMISSIONS]
+        omissions = (*self._record_failures(assembly, now_ms), *plan.skipped)[:MAX_OMISSIONS]
         wall_ms, cpu_ms = now_ms - started_ms, int((time.process_time() - started_cpu) * 1000)
         step_down = self._detector.should_step_down(now_ms, wall_ms=wall_ms, cpu_ms=cpu_ms, failures=assembly.failures)
         built = BuiltBlock(
@@ -84,7 +100,7 @@ class BlockBuilder:
         self._slow_block = built if wall_ms > DEADLINE_MS else None
         return built
 
-    def _reissue_slow_block(
+    def reissue_slow_block(
         self, header: HeaderInput, directory: Directory | None, signer: Ed25519Signer
     ) -> BuiltBlock | None:
         """Return the last block for this round, if it was slow to build and is still undecided.

@@ -12,7 +12,7 @@ import asyncio
 import dataclasses
 import logging
 import time
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
@@ -37,6 +37,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import topic
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Receipt
+from agentworld_core.ordering.deferred import DeferredActions, GossipedAction
 from agentworld_core.ordering.mempool import LIGHT_ACTIONS, RETRY_AFTER_MS, Mempool, Waiting
 from agentworld_core.ordering.origins import (
     MAX_MESSAGE_BYTES,
@@ -49,10 +50,11 @@ from agentworld_core.ordering.origins import (
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
-from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor
+from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor, envelope_id
 from agentworld_node.async_tools import offload, rest
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
+from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.saved_pool import SavedAction
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
@@ -73,10 +75,9 @@ action that its sender has submitted again gets through when it is repeated."""
 WAITING_ACTIONS = 50_000
 MESSAGE_LIMIT = 1024 * 1024
 ACTORS_KEPT = 20_000
-QUEUED_MESSAGES = 1024
-QUEUED_BYTES = 16 * 1024 * 1024
-TOGETHER_BYTES = 192 * 1024
-"""So much of what waits is checked in one turn, which costs some handing over between threads, whatever it holds."""
+DEFERRED_CHUNK = 256
+"""Deferred actions are admitted about this many at a time, so that they do not block the event loop."""
+DEFERRED_POLL_SECONDS = 0.25
 
 PUBLIC_KEY_BYTES = 32
 
@@ -108,6 +109,7 @@ class GatewayRole:
 
     ledger: Ledger
     mempool: Mempool
+    deferred: DeferredActions
     network: Network
     scores: PeerScores
     metrics: Metrics
@@ -126,6 +128,10 @@ class GatewayRole:
         self._set_aside_until_ms: dict[str, int] = {}
         self._waiters = Waiters(WAITING_ACTIONS)
         self._gossip = GossipQueue()
+        self._last_message = 0
+        self._has_deferred = asyncio.Event()
+        self._admitting_deferred = asyncio.Lock()
+        self._submit_order = asyncio.Lock()
         self._rates: RateLimiter | None = None
         self._origins_topic = topic(self.ledger.genesis.world_id, "action.origins")
         self._announcer = OriginAnnouncer(first_number=max(1, unix_ms()) * 1000)
@@ -139,6 +145,7 @@ class GatewayRole:
         self.network.subscribe(self._topic, self._on_gossip)
         self.network.subscribe(self._origins_topic, self._on_origins)
         tasks.create_task(self._gossip_forever(), name="actions-from-gossip")
+        tasks.create_task(self._admit_deferred_forever(), name="deferred-actions")
         tasks.create_task(self._repeat_forever(), name="repeat-actions")
 
     async def submit(self, actions: Sequence[ActionEnvelope], *, source: str = "") -> list[SubmitResult]:
@@ -148,6 +155,9 @@ class GatewayRole:
         of one sender, so they keep their order, and many keys in one request get no more turns than one key.
         """
         await self.priority.wait_for_starved_executions()
+        async with self._submit_order:  # a later action of the agent must not overtake a request that waits here
+            if self.deferred and (not self._has_room(len(actions)) or any(map(self._depends_on_deferred, actions))):
+                await self.admit_deferred()
         results: list[SubmitResult] = []
         fresh: list[Waiting] = []
         origin = UNKNOWN
@@ -180,6 +190,20 @@ class GatewayRole:
             await self._announce(fresh)
             await self._publish(fresh)
         return results
+
+    def _has_room(self, count: int) -> bool:
+        """Return whether the mempool would be far from full with the deferred actions and ``count`` more.
+
+        Otherwise the deferred actions must count towards its limits. If they did not, this node would go on accepting
+        actions for which the leader has no room, and later actions of their agents could overtake them.
+        """
+        return self.mempool.has_ample_room(len(self.deferred) + count, self.deferred.bytes)
+
+    def _depends_on_deferred(self, action: ActionEnvelope) -> bool:
+        """Return whether a deferred action may be a copy or a rival of this one, or the registration of its agent."""
+        if self.deferred.has_nonce_of(action):
+            return True
+        return action.action_kind != AGENT_REGISTER and self._seen.actors().agent(action.actor_id) is None
 
     def _count(self, action: ActionEnvelope, no_room: NoRoom) -> None:
         """Counts a checked action for its agent, who has ``no_room`` when it is too fast."""
@@ -215,8 +239,15 @@ class GatewayRole:
             if id(one.action) not in still or action_id in self.mempool:
                 continue
             try:
-                verdict, origin = verdicts[id(one.action)], (one.client, one.sender)
-                self._take(one.action, verdict, source=one.source, no_room=no_room, origin=origin, before=one)
+                self._take(
+                    one.action,
+                    verdicts[id(one.action)],
+                    source=one.source,
+                    no_room=no_room,
+                    origin=(one.client, one.sender),
+                    waited_ms=one.waited_ms,
+                    accepted_at_ms=one.accepted_at_ms,
+                )
                 if one.own:
                     self._own[action_id] = time.monotonic() - REPEAT_SECONDS
             except (Busy, ActorLimit):
@@ -244,11 +275,13 @@ class GatewayRole:
             for one in self.mempool
         ]
 
-    def receipt(self, action_id: str) -> Receipt | Waiting:
+    async def receipt(self, action_id: str) -> Receipt | Waiting:
         """Returns the receipt of an action; NotFound when this node has not seen it.
 
         Raises the reason when the action was pooled here and can no longer be committed.
         """
+        if self.deferred.get(action_id) is not None:
+            await self.admit_deferred()
         known = self._known(action_id)
         if known is None:
             raise self._dropped.get(action_id) or NotFound(
@@ -319,19 +352,19 @@ class GatewayRole:
         source: str,
         no_room: NoRoom,
         origin: Origin,
-        before: SavedAction | None = None,
+        waited_ms: int = 0,
+        accepted_at_ms: int | None = None,
     ) -> Waiting:
         """Puts a checked action into the mempool and returns its receipt; raises why it is refused.
 
         When there is ``no_room`` for an action, there is none for those that come with it and are of the same actor:
         they would overtake it.
 
-        It was accepted when this node first had it, by the node's own clock. ``before`` says since when it had waited
-        when the node was stopped, for a restart changes nothing about that.
+        It was accepted when this node first had it, by the node's own clock. An action that was deferred, or
+        saved over a restart, keeps its times through ``waited_ms`` and ``accepted_at_ms``.
         """
         if error is not None:
             raise error
-        waited_ms, accepted_at_ms = (0, unix_ms()) if before is None else (before.waited_ms, before.accepted_at_ms)
         if action.actor_id in no_room:
             raise no_room[action.actor_id]
         try:
@@ -339,7 +372,7 @@ class GatewayRole:
                 action,
                 source=source,
                 now_ms=monotonic_ms() - waited_ms,
-                accepted_at_ms=accepted_at_ms,
+                accepted_at_ms=unix_ms() if accepted_at_ms is None else accepted_at_ms,
                 following=self._seen.actors().nonces(action.actor_id, action.public_key).next_free,
                 passed_on=source.startswith(PEER),
                 client=origin[0],
@@ -406,35 +439,93 @@ class GatewayRole:
             await self._take_gossip(messages)
 
     async def _take_gossip(self, messages: Sequence[tuple[str, bytes]]) -> None:
+        entries = await self._decode_gossip(messages)
+        if self.validator.is_follower and self._has_room(len(entries)):
+            entries = self.deferred.defer(entries, monotonic_ms())
+        if self.deferred:
+            self._has_deferred.set()
+        if entries:
+            await self.admit_deferred()  # they came first, and later actions may build on them
+            await self._admit(entries)
+        self.validator.work_changed()
+
+    async def _decode_gossip(self, messages: Sequence[tuple[str, bytes]]) -> Sequence[GossipedAction]:
+        """Return the actions of some messages, except those in the mempool, in a recent block, or just set aside."""
         payloads = [payload for _, payload in messages]
         decoded = await offload(sum(map(len, payloads)), _decode_each, payloads)
-        readable: list[tuple[int, str, ActionEnvelope]] = []
-        for number, ((peer_id, _), actions) in enumerate(zip(messages, decoded, strict=True)):
+        now_ms, set_aside = monotonic_ms(), self._recently_set_aside()
+        entries: list[GossipedAction] = []
+        for (peer_id, _), actions in zip(messages, decoded, strict=True):
             if isinstance(actions, AgentWorldError):
                 self._refused(actions)
-                self.scores.ban(peer_id, "action", monotonic_ms(), why=str(actions))
+                self.scores.ban(peer_id, "action", now_ms, why=str(actions))
                 continue
-            readable += [(number, peer_id, action) for action in actions]
-        verdicts, still = await self._check_unseen([action for _, _, action in readable])
+            self._last_message += 1
+            entries += [
+                GossipedAction(action, peer_id, self._last_message, now_ms)
+                for action in actions
+                if action.action_id not in self.mempool
+                and action.action_id not in set_aside
+                and not self.ledger.is_recent(action.action_id)
+            ]
+        return entries
+
+    async def admit_deferred(self) -> None:
+        """Check the actions that are deferred now, and add the valid ones to the mempool."""
+        last_message = self._last_message
+        while self.deferred.oldest(1, last_message=last_message):
+            async with self._admitting_deferred:
+                # The entries stay deferred during their check. Otherwise a client that asks for one of them meanwhile
+                # would be told that it is unknown.
+                entries = self.deferred.oldest(DEFERRED_CHUNK, last_message=last_message)
+                await self._admit(entries, were_deferred=True)
+                count = self.deferred.remove(entry.action.action_id for entry in entries)
+            self.metrics.count("agentworld_actions_deferred_total", count, outcome="checked")
+            self.validator.work_changed()
+
+    async def _admit_deferred_forever(self) -> None:
+        while True:
+            await self._has_deferred.wait()
+            await asyncio.sleep(DEFERRED_POLL_SECONDS)
+            if self.deferred.is_due(monotonic_ms()) or not self.validator.is_follower:
+                await self.priority.wait_for_starved_executions()
+                await self.admit_deferred()
+            if not self.deferred:
+                self._has_deferred.clear()
+
+    async def _admit(self, entries: Sequence[GossipedAction], *, were_deferred: bool = False) -> None:
+        """Check gossiped actions, add the valid ones to the mempool, and ban the peers that sent forged ones."""
+        verdicts, still = await self._check_unseen([entry.action for entry in entries])
         if set_aside := self._recently_set_aside():
             # A copy may have been under way when the notice came. If it reached this node alone, the node would wait
             # for a block that never comes, and as the next leader it could commit what the sender has given up.
-            readable = [item for item in readable if item[2].action_id not in set_aside]
+            entries = [entry for entry in entries if entry.action.action_id not in set_aside]
         lies: set[int] = set()  # the messages of which nothing more is taken
         no_room: NoRoom = {}
-        for number, peer_id, action in readable:
-            if number in lies or id(action) not in still or action.action_id in self.mempool:
+        now_ms, now_unix_ms = monotonic_ms(), unix_ms()
+        for entry in entries:
+            action, peer_id = entry.action, entry.peer_id
+            if entry.message in lies or id(action) not in still or action.action_id in self.mempool:
                 continue
             try:
-                origin = self._peer_origins.get(peer_id, action.public_key)
-                self._take(action, verdicts[id(action)], source=f"{PEER}{peer_id}", no_room=no_room, origin=origin)
+                self._take(
+                    action,
+                    verdicts[id(action)],
+                    source=f"{PEER}{peer_id}",
+                    no_room=no_room,
+                    origin=self._peer_origins.get(peer_id, action.public_key),
+                    waited_ms=now_ms - entry.since_ms,
+                    accepted_at_ms=now_unix_ms - (now_ms - entry.since_ms),
+                )
             except AgentWorldError as refused:
                 self._refused(refused)
                 if isinstance(refused, _DISHONEST):
-                    self.scores.ban(peer_id, "action", monotonic_ms(), why=str(refused))
-                    lies.add(number)
-        if verdicts:
-            self.validator.work_changed()
+                    self.scores.ban(peer_id, "action", now_ms, why=str(refused))
+                    lies.add(entry.message)
+                elif were_deferred and self.ledger.first_height == 1 and self.verifier.is_verified(envelope_id(action)):
+                    # A rival may have been committed while the action was deferred, and its sender gets that reason. A
+                    # node without the first blocks cannot tell: the action itself may have used the nonce.
+                    self._drop_if_stale(action)
 
     def _refused(self, error: AgentWorldError) -> None:
         self.metrics.count("agentworld_messages_refused_total", topic="action", code=error.code)
@@ -497,6 +588,8 @@ class GatewayRole:
         """Takes the actions of a committed block, and those that can no longer follow it, out of the mempool."""
         action_ids = [action.action_id for action in bundle.batch.actions]
         self.mempool.remove_block(action_ids)
+        if skipped := self.deferred.note_block(action_ids, monotonic_ms()):
+            self.metrics.count("agentworld_actions_deferred_total", skipped, outcome="committed")
         self._update_governance_keys()
         self.verifier.committed(waiting=len(self.mempool))
         self.metrics.count("agentworld_blocks_committed_total")
@@ -510,6 +603,7 @@ class GatewayRole:
         # What waits may be in a block before this one, which this node has not seen. Then others have the receipt.
         self._drop_stale({waiting.action.actor_id for waiting in self.mempool})
         self._dropped.clear()
+        self.deferred.clear()  # their gateways gossip them again if they still wait
 
     def _update_governance_keys(self) -> None:
         """Give priority to the keys that govern the next block, except those known to be revoked."""
@@ -526,14 +620,16 @@ class GatewayRole:
 
     def _drop_stale(self, actors: Iterable[str]) -> None:
         """Drops waiting actions of these actors whose nonce or key the new state refuses for good."""
-        now = self._seen.actors()
         for actor_id in sorted(actors):
             for action in self.mempool.of_actor(actor_id):
-                try:
-                    check_actor(now, action, register_pending=True)
-                except AgentWorldError as error:
-                    log.info("action %s can no longer be committed: %s", action.action_id, error)
-                    self._drop(action.action_id, error)
+                self._drop_if_stale(action)
+
+    def _drop_if_stale(self, action: ActionEnvelope) -> None:
+        try:
+            check_actor(self._seen.actors(), action, register_pending=True)
+        except AgentWorldError as error:
+            log.info("action %s can no longer be committed: %s", action.action_id, error)
+            self._drop(action.action_id, error)
 
     def _drop_expired(self) -> None:
         """Drops what has waited for too long: it is neither proposed nor passed on by this node any more."""
@@ -548,7 +644,7 @@ class GatewayRole:
     def set_aside(self, action_id: str, error: AgentWorldError) -> None:
         """Drop an action that the leader could not execute, and give its sender the reason."""
         self._recently_set_aside()[action_id] = monotonic_ms() + LATE_COPY_MS
-        if action_id in self.mempool:
+        if self.deferred.remove([action_id]) or action_id in self.mempool:
             self._drop(action_id, error)
             self.validator.work_changed()
 
@@ -640,95 +736,6 @@ class Waiters:
         """Wakes all that wait, and ends later waits at once."""
         self._limit = 0
         self.release(list(self._settled))
-
-
-@dataclass(eq=False)
-class _ClientMessages:
-    """The queued messages of one client of a peer, each with its arrival number, and their total size."""
-
-    messages: deque[tuple[int, bytes]] = dataclasses.field(default_factory=deque)
-    size: int = 0
-
-
-class GossipQueue:
-    """Gossip messages that wait to be checked, bounded in number and size. The clients of peers take turns.
-
-    The messages of one client keep their order. A message may hold actions of several agents, so reordering them could
-    make a later nonce overtake an earlier one.
-    """
-
-    def __init__(self) -> None:
-        self._clients: OrderedDict[tuple[str, int], _ClientMessages] = OrderedDict()
-        self._arrivals = 0
-        self._count = 0
-        self._bytes = 0
-        self._filled = asyncio.Event()
-
-    def make_room(self, peer_id: str, payload: bytes, *, client: int = 0) -> int:
-        """Drop the newest messages of clients that hold more than this one, until the payload fits; return how many.
-
-        Nothing is lost for good: the node that took the actions gossips them again.
-        """
-        dropped = 0
-        while self._clients and not self._fits(payload):
-            own = self._clients.get((peer_id, client)) or _ClientMessages()
-            if self._count >= QUEUED_MESSAGES:
-                name = max(self._clients, key=lambda name: len(self._clients[name].messages))
-                holds_more = len(self._clients[name].messages) > len(own.messages) + 1
-            else:
-                name = max(self._clients, key=lambda name: self._clients[name].size)
-                holds_more = self._clients[name].size > own.size + len(payload)
-            if not holds_more:
-                break
-            self._release(name, self._clients[name].messages.pop()[1])
-            dropped += 1
-        return dropped
-
-    def put(self, peer_id: str, payload: bytes, *, client: int = 0) -> bool:
-        """Adds a message; False when there is no room for it."""
-        if not self._fits(payload):
-            return False
-        queued = self._clients.get((peer_id, client))
-        if queued is None:
-            queued = self._clients[peer_id, client] = _ClientMessages()
-        queued.messages.append((self._arrivals, payload))
-        queued.size += len(payload)
-        self._arrivals += 1
-        self._count += 1
-        self._bytes += len(payload)
-        self._filled.set()
-        return True
-
-    async def take(self) -> list[tuple[str, bytes]]:
-        """Wait for a message, and return as many as are checked together, in arrival order, each with its peer."""
-        while not self._clients:
-            self._filled.clear()
-            await self._filled.wait()
-        taken: list[tuple[int, str, bytes]] = []
-        size = 0
-        while self._clients:
-            name, queued = next(iter(self._clients.items()))
-            number, payload = queued.messages[0]
-            size += len(payload)
-            if taken and size > TOGETHER_BYTES:
-                break
-            taken.append((number, name[0], payload))
-            queued.messages.popleft()
-            self._clients.move_to_end(name)
-            self._release(name, payload)
-        return [(peer_id, payload) for _, peer_id, payload in sorted(taken)]
-
-    def _fits(self, payload: bytes) -> bool:
-        return self._count < QUEUED_MESSAGES and self._bytes + len(payload) <= QUEUED_BYTES
-
-    def _release(self, name: tuple[str, int], payload: bytes) -> None:
-        """Account for a message that has been removed from the queue of a client."""
-        queued = self._clients[name]
-        queued.size -= len(payload)
-        self._count -= 1
-        self._bytes -= len(payload)
-        if not queued.messages:
-            del self._clients[name]
 
 
 def _decode_each(payloads: Sequence[bytes]) -> list[tuple[ActionEnvelope, ...] | AgentWorldError]:

@@ -342,6 +342,10 @@ class Ledger:
         first, last = self.first_height, self.chain.height
         return {action_id for action_id, (height, _) in found.items() if first <= height <= last}
 
+    def is_recent(self, action_id: str) -> bool:
+        """Return whether an action is known to be committed without reading the disk. False proves nothing."""
+        return action_id in self._recent
+
     def receipt(self, action_id: str) -> Receipt | None:
         """Returns the receipt of a committed action."""
         recent = self._recent.get(action_id)

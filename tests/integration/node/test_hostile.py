@@ -33,6 +33,7 @@ TOPICS = (
     "membership.draft",
     "membership.revoke",
     "consensus.vote",
+    "consensus.preview",
     "consensus.proposal",
     "consensus.offer",
     "consensus.evidence",

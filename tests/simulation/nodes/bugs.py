@@ -15,6 +15,7 @@ from agentworld_core.alerts.commands import check_command
 from agentworld_core.alerts.redelivery import RedeliveryPolicy
 from agentworld_core.codec import encode_value
 from agentworld_core.consensus.events import LockedValue
+from agentworld_core.errors import NotFound
 from agentworld_core.ledger import block as core_block
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.cosigning import Cosigner
@@ -181,6 +182,15 @@ def forget_the_pool(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(PoolFile, "write", lambda _self, _kept: None)
 
 
+def deny_waiting_actions(patch: pytest.MonkeyPatch) -> None:
+    async def receipt(self: GatewayRole, action_id: str) -> Receipt:
+        if (found := self.ledger.receipt(action_id)) is None:
+            raise NotFound("this node does not know the action")
+        return found
+
+    patch.setattr(GatewayRole, "receipt", receipt)
+
+
 def never_repeat_actions(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(GatewayRole, "_to_repeat", lambda _self, _now: [])
 
@@ -342,6 +352,7 @@ BUGS = (
     Bug("runs modules that remember", ("LIVE", "ENDED", "REPLAY", "START"), remember_between_calls, MODULES),
     Bug("says that what waits is committed", ("ACKNOWLEDGED", "ORDER"), tell_before_applying),
     Bug("forgets its pool in a clean stop", ("PROMISED",), forget_the_pool, STOPS),
+    Bug("reports waiting actions as unknown", ("KNOWN",), deny_waiting_actions, CUTS),
     Bug("never repeats actions", ("PROMISED",), never_repeat_actions, CUTS),
     Bug("takes in actions unchecked", ("FORGED",), take_actions_unchecked),
     Bug("takes blocks without a quorum", ("CERTIFICATE", "AGREEMENT"), take_blocks_unchecked, SPOILED_BLOCKS),

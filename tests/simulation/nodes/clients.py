@@ -8,7 +8,7 @@ import dataclasses
 from typing import TYPE_CHECKING, Any
 
 from agentworld_client.submit import Agent
-from agentworld_core.errors import AgentWorldError
+from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
 from agentworld_node.node import Node
@@ -108,8 +108,20 @@ class TrustingClient(HastyClient):
         losses = machine.losses
         self.world.promised[action.action_id] = (machine, losses)
         # The next one would come before it, if it were faster.
-        while not self.world.calm and losses == machine.losses and not self.world.is_committed(action.action_id):  # noqa: ASYNC110 - polls
+        while not self.world.calm and losses == machine.losses and not self.world.is_committed(action.action_id):
             await asyncio.sleep(0.25)
+            await self._look_up(action, machine, losses)
+
+    async def _look_up(self, action: ActionEnvelope, machine: Machine, losses: int) -> None:
+        """Ask the node that accepted the action for it. It may be down, or give the reason why the action failed."""
+        try:
+            await machine.ask(lambda node: node.gateway.receipt(action.action_id), seconds=ANSWER_SECONDS)
+        except NotFound:
+            # A node that has started at a snapshot has no receipts of the blocks before it.
+            if losses == machine.losses and not self.world.is_committed(action.action_id):
+                self.world.fail("KNOWN", f"{machine.name} does not know an action of {self.name} that it accepted")
+        except AgentWorldError as error:
+            self.world.reach(f"look-up {error.code}")
 
 
 async def _submit(node: Node, action: ActionEnvelope) -> SubmitResult:

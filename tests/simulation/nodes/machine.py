@@ -31,6 +31,7 @@ STOP_SECONDS = 60.0
 SETTINGS = {"verification_workers": 2, "retain_snapshots": RETAINED_SNAPSHOTS}
 VALIDATOR_ROLES = ("validator", "sequencer", "storage", "gateway")
 LOOK_SECONDS = 3.0
+COUNTED_METRICS = ("actions_deferred", "block_previews")
 
 
 class SimulatedNode(Node):
@@ -254,6 +255,9 @@ class Machine:
             self.world.reach("unsynced writes lost")
 
     def _forget(self, *, power: bool = False) -> None:
+        for metric in COUNTED_METRICS:
+            if self.node is not None and self.node.metrics.total(f"agentworld_{metric}_total"):
+                self.world.reach(metric.replace("_", " "))
         process, self.process, self._task, self.node = self.process, None, None, None
         if process is not None:
             process.end()

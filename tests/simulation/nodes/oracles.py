@@ -30,6 +30,7 @@ ORACLES = {
     "ORDER": "an action that is handed in after another was acknowledged is in a later block",
     "FORGED": "an action that its client has not signed is refused",
     "PROMISED": "what a node has taken is committed in the end, unless its memory was lost; a clean stop loses nothing",
+    "KNOWN": "a node that has accepted an action never reports it as unknown, unless its memory was lost",
     "ONCE": "no action is executed twice",
     "OVERTAKEN": "no action is executed after one that its agent signed later",
     "REPLAY": "executing everything from genesis gives the state of the nodes",

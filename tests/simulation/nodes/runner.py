@@ -87,6 +87,6 @@ async def _run(world_of: Callable[[], World], patch: pytest.MonkeyPatch, traceba
     patch.setattr(lease_loop, "FileLeaseStore", world.alerts.store_at)
     patch.setattr(whole_node, "TASK_LEASE", TASK_LEASE)
     patch.setattr(delivery, "sinks_of", world.alerts.sinks_of)
-    install_sizes(patch, offers=world.scenario.offers)
+    install_sizes(patch, offers=world.scenario.offers, busy=world.scenario.busy)
     await world.run()
     return world

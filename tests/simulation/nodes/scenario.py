@@ -34,6 +34,8 @@ class Scenario:
     chaos_seconds: float = 20.0
     modules: bool = False
     window: bool = False
+    busy: bool = False
+    """Followers defer gossip and proposers send previews, as they otherwise do only for large blocks."""
     shares: tuple[int, ...] = ()
     """How many validators each party of a shared world runs; the last party is not among the founders."""
 
@@ -61,6 +63,7 @@ def draw(rng: random.Random) -> Scenario:
         every_seconds=rng.choice(((0.2, 3.0), (0.1, 1.0), (1.0, 5.0))),
         modules=rng.random() < 0.3,
         window=rng.random() < 0.5,
+        busy=rng.random() < 0.6,
     )
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from agentworld_core.ordering import deferred
+from agentworld_node.consensus import executor
 from agentworld_node.consensus import offers as offer_exchange
 from agentworld_node.ledger import persistence
 
@@ -12,8 +14,11 @@ LARGE_BYTES = 3 * 1024
 RETAINED_SNAPSHOTS = 2
 
 
-def install_sizes(patch: pytest.MonkeyPatch, *, offers: bool) -> None:
-    """Makes checkpoints frequent, and offers of small proposals if asked for."""
+def install_sizes(patch: pytest.MonkeyPatch, *, offers: bool, busy: bool) -> None:
+    """Make checkpoints frequent. Optionally offer small proposals, and treat a world with any action as busy."""
     patch.setattr(persistence, "CHECKPOINT_BYTES", CHECKPOINT_BYTES)
     if offers:
         patch.setattr(offer_exchange, "LARGE_BYTES", LARGE_BYTES)
+    if busy:
+        patch.setattr(deferred, "BUSY_ACTIONS", 1)
+        patch.setattr(executor, "PREVIEW_ACTIONS", 1)

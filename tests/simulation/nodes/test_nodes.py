@@ -14,8 +14,10 @@ from tests.simulation.nodes.faults import FAULTS
 from tests.simulation.nodes.runner import run_seed
 
 REACHED = (
+    "actions deferred",
     "answer late",
     "answer withheld",
+    "block previews",
     "changed the directory",
     "coordinator refused",
     "dead letters replayed",

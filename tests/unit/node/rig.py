@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from agentworld_core.messages import BlockBundle, Equivocation
+from agentworld_core.ordering.deferred import DeferredActions
 from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.consensus.executor import WaitingDirectory
@@ -32,6 +33,7 @@ class IdleValidator:
 
     def __init__(self) -> None:
         self.told = 0
+        self.is_follower = False
 
     def work_changed(self) -> None:
         self.told += 1
@@ -54,6 +56,7 @@ class Rig:
         self.hub = MemoryHub()
         self.network = self.hub.network(ME)
         self.mempool = Mempool(MempoolLimits(), BatchLimits())
+        self.deferred = DeferredActions()
         self.keyring = NodeKeyring(
             node_id="me",
             folder=KeyFolder(None),
@@ -80,6 +83,7 @@ class Rig:
         role = GatewayRole(
             ledger=self.ledger,
             mempool=self.mempool,
+            deferred=self.deferred,
             network=self.network,
             scores=self.scores,
             metrics=self.metrics,

@@ -91,6 +91,7 @@ def test_there_are_these_topics_and_no_others() -> None:
         "membership.draft",
         "membership.revoke",
         "membership.reconcile",
+        "consensus.preview",
         "consensus.proposal",
         "consensus.offer",
         "consensus.omissions",

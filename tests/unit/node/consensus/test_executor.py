@@ -56,11 +56,15 @@ def executor(it: Rig, folder: Path, *, may_write: Callable[[], bool] = lambda: T
     return Executor(
         ledger=it.ledger,
         mempool=it.mempool,
+        deferred=it.deferred,
+        admit_deferred=AsyncMock(),
         keyring=keyring(it, folder / "keys"),
         verifier=it.verifier,
         waiting_directory=it.waiting_directory,
         may_write=may_write,
         announce_omissions=AsyncMock(),
+        publish_preview=AsyncMock(),
+        metrics=it.metrics,
     )
 
 
@@ -74,6 +78,17 @@ def proposed(it: Rig, block: Any, batch: Any) -> ProposalBody:
         proposer_id=block.proposer_id,
     )
     return dataclasses.replace(body, proposal=sign(body.proposal, signer(block.proposer_id)))
+
+
+async def test_a_proposed_action_is_replaced_only_by_a_copy_that_is_equal_in_every_byte(tmp_path: Path) -> None:
+    async with rig(tmp_path / "data") as it:
+        waiting = register("ada")
+        it.mempool.add(waiting)
+        other_signature = dataclasses.replace(waiting, signature=bytes(64))  # the id does not cover the signature
+        bundle = it.chain.propose(dataclasses.replace(waiting), other_signature, register("bob"))
+        actions = executor(it, tmp_path).with_waiting(proposed(it, bundle.block, bundle.batch)).batch.actions
+        assert actions == bundle.batch.actions
+        assert [action is waiting for action in actions] == [True, False, False]
 
 
 class TestBuilding:

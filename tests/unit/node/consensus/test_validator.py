@@ -328,7 +328,7 @@ class TestKeys:
 class TestTime:
     @pytest.mark.slow
     async def test_a_writer_whose_clock_is_ahead_gives_way_to_another(
-        self, world: MemoryWorld, fourth: Fourth, monkeypatch: pytest.MonkeyPatch
+        self, world: MemoryWorld, fourth: Fourth, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:
         """By an hour: its blocks get no verdict, so the round ends without one and it yields the lease."""
         hurry(world)
@@ -336,12 +336,12 @@ class TestTime:
         ahead = world.nodes[name]
         real = executor_module.unix_ms
 
-        build = ahead.node.executor.builder.build
+        plan = ahead.node.executor.builder.plan
 
         def late(chain: Any, header: Any, *rest: Any) -> Any:
-            return build(chain, dataclasses.replace(header, timestamp_ms=real() + 3_600_000), *rest)
+            return plan(chain, dataclasses.replace(header, timestamp_ms=real() + 3_600_000), *rest)
 
-        monkeypatch.setattr(ahead.node.executor.builder, "build", late)
+        monkeypatch.setattr(ahead.node.executor.builder, "plan", late)
         other = next(one for one in HONEST if one != name)
         async with world.nodes[other].client() as client:
             await client.submit(registrations(1)[1])
@@ -350,6 +350,7 @@ class TestTime:
         assert bundle is not None
         assert bundle.block.proposer_id != name
         assert bundle.block.timestamp_ms < real() + 60_000
+        assert "ahead of this node's clock" in caplog.text
 
 
 class TestRestart:

@@ -15,7 +15,9 @@ from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway.gateway import Accepted, GatewayRole, GossipQueue
+from agentworld_node.gateway import gossip_queue
+from agentworld_node.gateway.gateway import Accepted, GatewayRole
+from agentworld_node.gateway.gossip_queue import GossipQueue
 from agentworld_node.gateway.saved_pool import PoolFile
 from tests.unit.core.world.agents import register
 from tests.unit.node.gateway.test_gateway import send
@@ -123,8 +125,8 @@ async def test_a_restart_keeps_the_senders(tmp_path: Path) -> None:
 async def test_a_full_gossip_queue_makes_room_for_another_client_and_serves_it_next(
     monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
-    monkeypatch.setattr(gateway_module, limit, value)
-    monkeypatch.setattr(gateway_module, "TOGETHER_BYTES", 200)
+    monkeypatch.setattr(gossip_queue, limit, value)
+    monkeypatch.setattr(gossip_queue, "TOGETHER_BYTES", 200)
     queue, flood, light = GossipQueue(), [bytes([number]) * 100 for number in range(10)], b"l" * 100
     assert all(queue.put("gateway", payload, client=1) for payload in flood)
     assert queue.make_room("gateway", flood[0], client=1) == 0

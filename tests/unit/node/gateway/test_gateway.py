@@ -27,7 +27,9 @@ from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import verification
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway.gateway import Accepted, Deduplicator, GossipQueue
+from agentworld_node.gateway import gossip_queue
+from agentworld_node.gateway.gateway import Accepted, Deduplicator
+from agentworld_node.gateway.gossip_queue import GossipQueue
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register
@@ -140,7 +142,7 @@ class TestGossip:
             peer = await it.peer("peer-x")
             await send(peer, register("ada"))
             await eventually(lambda: held.turns)
-            monkeypatch.setattr(gateway_module, limit, value)
+            monkeypatch.setattr(gossip_queue, limit, value)
             for _ in range(50):
                 await peer.publish(TOPIC, bytes(300))
             await eventually(lambda: it.refused("action") == {"busy": 47})
@@ -181,13 +183,13 @@ class TestGossip:
     async def test_a_turn_takes_what_fits_beside_the_oldest_and_that_in_any_case(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(gateway_module, "TOGETHER_BYTES", 100)
+        monkeypatch.setattr(gossip_queue, "TOGETHER_BYTES", 100)
         queue = GossipQueue()
         for size in (300, 40, 60, 1, 99):
             assert queue.put("peer", bytes(size))
         turns = [[len(payload) for _, payload in await queue.take()] for _ in range(3)]
         assert turns == [[300], [40, 60], [1, 99]]
-        assert queue.put("peer", bytes(gateway_module.QUEUED_BYTES)), "all its room is free again"
+        assert queue.put("peer", bytes(gossip_queue.QUEUED_BYTES)), "all its room is free again"
 
 
 class TestSubmission:
@@ -456,9 +458,9 @@ class TestAcceptance:
             assert (results, waiting.accepted_at_ms) == ([Accepted(waiting)], 1234)
             now[0] = 5000
             assert await role.submit([register("ada")]) == [Accepted(waiting, duplicate=True)]
-            assert role.receipt(action_id) is waiting
+            assert await role.receipt(action_id) is waiting
             await it.apply(*chain.bundles)
-            assert role.receipt(action_id) == it.ledger.receipt(action_id), "which is the same at every node"
+            assert await role.receipt(action_id) == it.ledger.receipt(action_id), "which is the same at every node"
 
     async def test_what_came_by_gossip_was_accepted_when_this_node_took_it(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -488,7 +490,7 @@ class TestOutcome:
             receipt = it.ledger.receipt(register("ada").action_id)
             assert receipt is not None
             assert await waiting == [Accepted(receipt)]
-            assert role.receipt(receipt.action_id) == receipt
+            assert await role.receipt(receipt.action_id) == receipt
             assert len(it.mempool) == 0
             assert it.metrics.total("agentworld_actions_committed_total") == 1
 
@@ -516,7 +518,7 @@ class TestOutcome:
             (outcome,) = await waiting
             assert isinstance(outcome, NonceUsed)
             with pytest.raises(NonceUsed):
-                role.receipt(here.action_id)
+                await role.receipt(here.action_id)
             assert len(it.mempool) == 0
             assert dict(role._own) == {}
 
@@ -533,13 +535,13 @@ class TestOutcome:
             await it.apply(chain.bundles[1])
             assert [one.action for one in it.mempool] == [second]
             with pytest.raises(Unauthorized):
-                role.receipt(rival.action_id)
+                await role.receipt(rival.action_id)
 
     async def test_what_is_unknown_is_not_found(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:
             role = it.gateway()
             with pytest.raises(NotFound):
-                role.receipt("a" * 64)
+                await role.receipt("a" * 64)
 
     async def test_an_action_that_is_committed_while_it_is_checked_is_not_pooled(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

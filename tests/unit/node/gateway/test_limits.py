@@ -91,7 +91,7 @@ class TestExpiry:
             assert outcome.retryable
             assert "submit it again" in str(outcome)
             with pytest.raises(Expired):
-                role.receipt(register("ada").action_id)
+                await role.receipt(register("ada").action_id)
             assert it.mempool.take_batch(now[0]) == (register("bob"),)
             assert it.validator.told == told + 1
             assert it.metrics.total("agentworld_actions_expired_total") == 1
@@ -104,7 +104,7 @@ class TestExpiry:
             assert (again.receipt.accepted_at_ms, again.duplicate) == (now[0], False)
             chain.commit(register("ada"))
             await it.apply(*chain.bundles)
-            assert isinstance(role.receipt(register("ada").action_id), Receipt)
+            assert isinstance(await role.receipt(register("ada").action_id), Receipt)
             assert [entry.action for entry in it.mempool] == [register("bob")]
 
     async def test_a_node_drops_what_its_configuration_says(

@@ -154,7 +154,7 @@ async def test_what_the_state_refuses_by_now_is_dropped_and_told_and_what_is_in_
         assert late.action_id in caplog.text
         assert forged.action_id in caplog.text
         assert register("ada").action_id not in caplog.text
-        assert isinstance(role.receipt(register("ada").action_id), Receipt)
+        assert isinstance(await role.receipt(register("ada").action_id), Receipt)
         assert not file.path.exists()
 
 
@@ -227,7 +227,7 @@ async def test_the_next_run_knows_who_brought_what_how_long_it_waited_and_what_i
         assert list(role._own) == [register("ada").action_id]
         assert list(it.mempool)[1].since_ms <= gateway_module.monotonic_ms() - 5_000
         assert from_source(it.mempool, "peer x") == 1
-        assert role.receipt(register("ada").action_id).accepted_at_ms == 1234, "not the time of the restart"
+        assert (await role.receipt(register("ada").action_id)).accepted_at_ms == 1234, "not the time of the restart"
 
 
 async def test_a_full_disk_at_the_stop_is_told_and_a_run_that_took_nothing_up_overwrites_nothing(

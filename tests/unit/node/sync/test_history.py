@@ -250,7 +250,7 @@ async def test_a_gateway_whose_next_block_nobody_has_begins_again_with_what_wait
     await eventually(lambda: late.node.ledger.chain == alone.nodes["v0"].node.ledger.chain, what="the same chain")
     # Nobody knows any more what became of the other one. Where it was passed on again, it is refused as done.
     with contextlib.suppress(NotFound):
-        again = late.node.gateway.receipt(entered[0].action_id)
+        again = await late.node.gateway.receipt(entered[0].action_id)
         assert (again.ok, again.code) == (False, "already_exists")
 
 

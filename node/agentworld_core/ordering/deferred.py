@@ -1,0 +1,123 @@
+"""Deferred actions: gossip that a follower has decoded, but not yet checked or added to its mempool.
+
+A follower needs the actions of other gateways only if it becomes the leader. In a busy world nearly all of them are
+committed within a second, so admitting them to the mempool is wasted work. The follower therefore keeps them here, and
+drops the ones that appear in a block. The rest are admitted when the world stops being busy, or when something needs
+them.
+
+Nothing here is verified. Check an entry before reporting it to a client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from agentworld_core.codec import encode
+from agentworld_core.dataclass import dataclass
+from agentworld_core.messages import ActionEnvelope
+
+BUSY_ACTIONS = 16
+"""Gossip is deferred only after a block with at least this many actions. A quiet world has no CPU time to save."""
+STALL_MS = 1500
+"""Deferring ends this long after the last block.
+
+Deferred actions count as pending work, so that a follower starts its timeout against a silent leader as early as it
+would otherwise. This time is well below that timeout, so invalid gossip is discarded before it can cost a round.
+"""
+MAX_AGE_MS = 10_000
+MAX_ACTIONS = 8192
+MAX_BYTES = 4 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class GossipedAction:
+    """An unchecked action with the peer that sent it, the number of its message, and its arrival time."""
+
+    action: ActionEnvelope
+    peer_id: str
+    message: int
+    since_ms: int
+
+
+class DeferredActions:
+    """The deferred actions of a node in arrival order, bounded in number, size and age."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, GossipedAction] = {}
+        self._nonces: set[tuple[str, int]] = set()
+        self.bytes = 0
+        self._busy_until_ms: int | None = None
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def get(self, action_id: str) -> ActionEnvelope | None:
+        """Return the deferred action that claims this id, or None."""
+        entry = self._entries.get(action_id)
+        return None if entry is None else entry.action
+
+    def has_nonce_of(self, action: ActionEnvelope) -> bool:
+        """Return whether a deferred action has the same actor and nonce. It may be a copy or a rival."""
+        return (action.actor_id, action.nonce) in self._nonces
+
+    def defer(self, entries: Sequence[GossipedAction], now_ms: int) -> Sequence[GossipedAction]:
+        """Keep as many of the first entries as possible, and return the rest, which must be checked now.
+
+        An entry that claims the id or nonce of a different deferred action is not kept. One of the two may be forged,
+        and only the check can tell which.
+        """
+        if not self._is_busy(now_ms):
+            return entries
+        for position, entry in enumerate(entries):
+            action = entry.action
+            encoded, known = encode(action), self._entries.get(action.action_id)
+            if known is not None and encode(known.action) == encoded:
+                continue
+            nonce = action.actor_id, action.nonce
+            is_full = len(self._entries) >= MAX_ACTIONS or self.bytes + len(encoded) > MAX_BYTES
+            if known is not None or nonce in self._nonces or is_full:
+                return entries[position:]
+            self._entries[action.action_id] = entry
+            self._nonces.add(nonce)
+            self.bytes += len(encoded)
+        return ()
+
+    def note_block(self, action_ids: Sequence[str], now_ms: int) -> int:
+        """Drop the actions of a committed block, and return how many of them were deferred."""
+        self._busy_until_ms = now_ms + STALL_MS if len(action_ids) >= BUSY_ACTIONS else None
+        return self.remove(action_ids)
+
+    def is_due(self, now_ms: int) -> bool:
+        """Return whether the actions must be admitted, because the world is no longer busy or one of them is old."""
+        oldest = next(iter(self._entries.values()), None)
+        return oldest is not None and (not self._is_busy(now_ms) or now_ms - oldest.since_ms >= MAX_AGE_MS)
+
+    def oldest(self, count: int, *, last_message: int) -> list[GossipedAction]:
+        """Return the oldest entries, up to the message ``last_message``. They stay here.
+
+        The result ends with the message that reaches ``count``. The actions of a message must be checked together, so
+        that none is admitted after an earlier one of its agent was refused.
+        """
+        entries: list[GossipedAction] = []
+        for entry in self._entries.values():
+            if entry.message > last_message or (len(entries) >= count and entry.message != entries[-1].message):
+                break
+            entries.append(entry)
+        return entries
+
+    def remove(self, action_ids: Iterable[str]) -> int:
+        """Remove actions, and return how many of them were deferred."""
+        count = len(self._entries)
+        for action_id in action_ids if count else ():
+            entry = self._entries.pop(action_id, None)
+            if entry is not None:
+                self._nonces.remove((entry.action.actor_id, entry.action.nonce))
+                self.bytes -= len(encode(entry.action))
+        return count - len(self._entries)
+
+    def clear(self) -> None:
+        """Remove all actions."""
+        self.remove(list(self._entries))
+
+    def _is_busy(self, now_ms: int) -> bool:
+        return self._busy_until_ms is not None and now_ms < self._busy_until_ms

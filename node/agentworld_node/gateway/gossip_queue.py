@@ -1,0 +1,103 @@
+"""Queue of the gossip messages with actions that wait to be decoded."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections import OrderedDict, deque
+
+from agentworld_core.dataclass import dataclass
+
+QUEUED_MESSAGES = 1024
+QUEUED_BYTES = 16 * 1024 * 1024
+TOGETHER_BYTES = 192 * 1024
+"""So much of what waits is checked in one turn, which costs some handing over between threads, whatever it holds."""
+
+
+@dataclass(eq=False)
+class _ClientMessages:
+    """The queued messages of one client of a peer, each with its arrival number, and their total size."""
+
+    messages: deque[tuple[int, bytes]] = dataclasses.field(default_factory=deque)
+    size: int = 0
+
+
+class GossipQueue:
+    """Gossip messages that wait to be checked, bounded in number and size. The clients of peers take turns.
+
+    The messages of one client keep their order. A message may hold actions of several agents, so reordering them could
+    make a later nonce overtake an earlier one.
+    """
+
+    def __init__(self) -> None:
+        self._clients: OrderedDict[tuple[str, int], _ClientMessages] = OrderedDict()
+        self._arrivals = 0
+        self._count = 0
+        self._bytes = 0
+        self._filled = asyncio.Event()
+
+    def make_room(self, peer_id: str, payload: bytes, *, client: int = 0) -> int:
+        """Drop the newest messages of clients that hold more than this one, until the payload fits; return how many.
+
+        Nothing is lost for good: the node that took the actions gossips them again.
+        """
+        dropped = 0
+        while self._clients and not self._fits(payload):
+            own = self._clients.get((peer_id, client)) or _ClientMessages()
+            if self._count >= QUEUED_MESSAGES:
+                name = max(self._clients, key=lambda name: len(self._clients[name].messages))
+                holds_more = len(self._clients[name].messages) > len(own.messages) + 1
+            else:
+                name = max(self._clients, key=lambda name: self._clients[name].size)
+                holds_more = self._clients[name].size > own.size + len(payload)
+            if not holds_more:
+                break
+            self._release(name, self._clients[name].messages.pop()[1])
+            dropped += 1
+        return dropped
+
+    def put(self, peer_id: str, payload: bytes, *, client: int = 0) -> bool:
+        """Adds a message; False when there is no room for it."""
+        if not self._fits(payload):
+            return False
+        queued = self._clients.get((peer_id, client))
+        if queued is None:
+            queued = self._clients[peer_id, client] = _ClientMessages()
+        queued.messages.append((self._arrivals, payload))
+        queued.size += len(payload)
+        self._arrivals += 1
+        self._count += 1
+        self._bytes += len(payload)
+        self._filled.set()
+        return True
+
+    async def take(self) -> list[tuple[str, bytes]]:
+        """Wait for a message, and return as many as are checked together, in arrival order, each with its peer."""
+        while not self._clients:
+            self._filled.clear()
+            await self._filled.wait()
+        taken: list[tuple[int, str, bytes]] = []
+        size = 0
+        while self._clients:
+            name, queued = next(iter(self._clients.items()))
+            number, payload = queued.messages[0]
+            size += len(payload)
+            if taken and size > TOGETHER_BYTES:
+                break
+            taken.append((number, name[0], payload))
+            queued.messages.popleft()
+            self._clients.move_to_end(name)
+            self._release(name, payload)
+        return [(peer_id, payload) for _, peer_id, payload in sorted(taken)]
+
+    def _fits(self, payload: bytes) -> bool:
+        return self._count < QUEUED_MESSAGES and self._bytes + len(payload) <= QUEUED_BYTES
+
+    def _release(self, name: tuple[str, int], payload: bytes) -> None:
+        """Account for a message that has been removed from the queue of a client."""
+        queued = self._clients[name]
+        queued.size -= len(payload)
+        self._count -= 1
+        self._bytes -= len(payload)
+        if not queued.messages:
+            del self._clients[name]
