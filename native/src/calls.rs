@@ -301,12 +301,16 @@ impl Access<'_> {
         let (found, into, room) = match (asked, self.row) {
             (&[place, size, into, room], row) => {
                 let key = key(place, size)?;
-                let found = if let Some(row) = row { row.read(key, |key| self.read(key))? } else { self.read(&key)? };
+                let found = if let Some(row) = row { row.read(key)? } else { self.read(&key)? };
                 let Some(found) = found else { return Ok(u32::MAX) };
                 (found, into, room)
             }
-            (&[place, size, end, end_size, into, room], None) => {
-                let (page, count) = self.scan(&key(place, size)?, &key(end, end_size)?, room.min(PAGE_BYTES))?;
+            (&[place, size, end, end_size, into, room], row) => {
+                let (start, end, page_room) = (key(place, size)?, key(end, end_size)?, room.min(PAGE_BYTES));
+                let (page, count) = match row {
+                    Some(row) => row.scan(start, end, page_room)?,
+                    None => self.scan(&start, &end, page_room)?,
+                };
                 self.charge(READ_FUEL / 5 * count)?;
                 (page, into, room)
             }

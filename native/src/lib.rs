@@ -7,7 +7,10 @@ use pyo3::prelude::*;
 mod actions;
 mod calls;
 mod cbor;
+mod edit;
 mod messages;
+mod nodes;
+mod reading;
 mod row;
 mod rules;
 mod signatures;
@@ -15,7 +18,7 @@ mod tree;
 mod writing;
 
 /// Grows with every change of what `agentworld_core.native` calls; that uses only the form it was written for.
-const INTERFACE: u32 = 6;
+const INTERFACE: u32 = 7;
 
 #[pymodule]
 fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -27,11 +30,8 @@ fn agentworld_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(calls::use_wasmtime, module)?)?;
     module.add_function(wrap_pyfunction!(calls::call_module, module)?)?;
     module.add_function(wrap_pyfunction!(row::call_in_a_row, module)?)?;
-    module.add_function(wrap_pyfunction!(tree::leaf_digest, module)?)?;
-    module.add_function(wrap_pyfunction!(tree::inner_digest, module)?)?;
-    module.add_function(wrap_pyfunction!(tree::tree_get, module)?)?;
-    module.add_function(wrap_pyfunction!(tree::split, module)?)?;
-    module.add_function(wrap_pyfunction!(tree::replaced, module)?)?;
+    module.add_function(wrap_pyfunction!(nodes::build_tree, module)?)?;
+    module.add_function(wrap_pyfunction!(nodes::edit_tree, module)?)?;
     module.add_function(wrap_pyfunction!(signatures::key_cache_usage, module)?)?;
     module.add_function(wrap_pyfunction!(signatures::verifies, module)?)
 }

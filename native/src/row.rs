@@ -1,122 +1,150 @@
-//! Calls of a module for actions that follow each other, each on what those before it leave.
+//! Speculative calls of a module for consecutive actions, each on the state and the rows that the earlier ones leave.
 //!
-//! They are made before their turn, as a processor that has just made one has all at hand for the next. The kernel takes
-//! an answer only if at its turn a call would be given and read the same.
+//! The calls read a private version of the state tree, so they never enter Python. The kernel uses a result only if, at
+//! the action's turn, the call would get the same state and the same answers to its reads and scans.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::PyBytes;
 
 use crate::calls::{ModuleCall, Pointer, WASMTIME};
 use crate::cbor::{self, Done, Reader, Stop, NULL_BYTE};
+use crate::edit::{edit, Change};
+use crate::nodes::TreeNode;
+use crate::reading::{self, ReadSet, Scan};
+use crate::tree::{Node, Tree, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::writing::write_bytes;
 
-type Found = Option<Vec<u8>>;
-
-/// What the calls of a row may have read in all, since that is kept until their turn.
+/// The most that the calls may read in total, because it is kept until their turn.
 const MAX_READ_BYTES: usize = 8 * 1024 * 1024;
+
+/// The most rows that the calls may change in total, because no fuel pays for the rows of a discarded result.
+const MAX_CHANGED_ROWS: usize = 2048;
 
 /// No further call starts after this time. A proposer cannot check its deadline until the calls return.
 const MAX_DURATION: Duration = Duration::from_millis(100);
 
+/// The world as the next call sees it.
 #[derive(Default)]
 pub struct Row {
-    /// What was read, and rows as earlier calls have left them.
-    known: RefCell<HashMap<Vec<u8>, Found>>,
-    /// What the call at hand has read.
-    read: RefCell<Vec<(Vec<u8>, Found)>>,
+    /// None if the module may not read the world.
+    tree: Tree,
+    module_state: Vec<u8>,
+    changed_rows: usize,
+    /// The reads and scans of the current call.
+    read_set: RefCell<ReadSet>,
     read_bytes: Cell<usize>,
 }
 
 impl Row {
-    pub fn read(&self, key: Vec<u8>, ask: impl FnOnce(&[u8]) -> Done<Found>) -> Done<Found> {
-        let known = self.known.borrow().get(&key).cloned();
-        let found = match known {
-            Some(found) => found,
-            None => {
-                let found = ask(&key)?;
-                self.known.borrow_mut().insert(key.clone(), found.clone());
-                found
-            }
-        };
-        self.read_bytes.set(self.read_bytes.get() + key.len() + found.as_ref().map_or(0, Vec::len));
-        if self.read_bytes.get() > MAX_READ_BYTES {
-            return Err(Stop::Refused);
-        }
-        self.read.borrow_mut().push((key, found.clone()));
-        Ok(found)
+    pub fn read(&self, key: Vec<u8>) -> Done<Option<Vec<u8>>> {
+        let value = reading::read(self.root()?, &key);
+        self.count_read(key.len() + value.map_or(0, <[u8]>::len))?;
+        self.read_set.borrow_mut().reads.push((key, value.map(Vec::from)));
+        Ok(value.map(Vec::from))
     }
 
-    /// Takes in what an output changes: rows, whose keys begin with `prefix`, and the state.
-    fn follow(&self, output: &[u8], prefix: &[u8], state: &mut Vec<u8>) -> Done<()> {
+    pub fn scan(&self, start: Vec<u8>, end: Vec<u8>, room: u32) -> Done<(Vec<u8>, u64)> {
+        let (page, count) = reading::scan(self.root()?, &start, &end, room).ok_or(Stop::Refused)?;
+        self.count_read(start.len() + end.len() + page.len())?;
+        self.read_set.borrow_mut().scans.push(Scan { start, end, room, page: page.clone() });
+        Ok((page, count))
+    }
+
+    fn root(&self) -> Done<&Node> {
+        self.tree.as_deref().ok_or(Stop::Refused)
+    }
+
+    fn count_read(&self, bytes: usize) -> Done<()> {
+        self.read_bytes.set(self.read_bytes.get() + bytes);
+        if self.read_bytes.get() > MAX_READ_BYTES { Err(Stop::Refused) } else { Ok(()) }
+    }
+
+    /// Applies the changes of an output: the module's state, and its rows, whose keys begin with `prefix`.
+    fn follow(&mut self, output: &[u8], prefix: &[u8]) -> Done<()> {
         let mut reader = Reader::new(output);
-        let (mut rows, mut new_state) = (Vec::new(), None);
+        let (mut rows, mut new_state) = (BTreeMap::new(), None);
         let fields = reader.argument(cbor::MAP)?;
         for _ in 0..reader.open(fields)? {
             match reader.text()? {
                 "refuse" => return Ok(()), // it changes nothing
                 "new_state" => new_state = Some(reader.bytes()?),
-                "rows" => {
-                    let count = reader.argument(cbor::MAP)?;
-                    for _ in 0..reader.open(count)? {
-                        let key = [prefix, reader.text()?.as_bytes()].concat();
-                        let start = reader.at;
-                        reader.skip()?;
-                        let row = reader.since(start);
-                        rows.push((key, (row != [NULL_BYTE]).then(|| row.to_vec())));
-                    }
-                    reader.close();
-                }
+                "rows" => self.parse_rows(&mut reader, prefix, &mut rows)?,
                 _ => reader.skip()?,
             }
         }
-        self.known.borrow_mut().extend(rows);
-        if let Some(new) = new_state {
-            *state = new.to_vec();
+        if let Some(root) = &self.tree {
+            let changes: Vec<Change> = rows.iter().map(|(key, row)| (key.as_slice(), *row)).collect();
+            self.tree = edit(Some(root), &changes);
         }
+        if let Some(state) = new_state {
+            self.module_state = state.to_vec();
+        }
+        Ok(())
+    }
+
+    /// Refuses rows that the tree cannot hold. The kernel has not checked the output yet.
+    fn parse_rows<'a>(
+        &mut self,
+        reader: &mut Reader<'a>,
+        prefix: &[u8],
+        rows: &mut BTreeMap<Vec<u8>, Option<&'a [u8]>>,
+    ) -> Done<()> {
+        let count = reader.argument(cbor::MAP)?;
+        for _ in 0..reader.open(count)? {
+            let key = [prefix, reader.text()?.as_bytes()].concat();
+            let start = reader.at;
+            reader.skip()?;
+            let row = reader.since(start);
+            self.changed_rows += 1;
+            if key.len() > MAX_KEY_BYTES || row.len() > MAX_VALUE_BYTES || self.changed_rows > MAX_CHANGED_ROWS {
+                return Err(Stop::Refused);
+            }
+            rows.insert(key, (row != [NULL_BYTE]).then_some(row));
+        }
+        reader.close();
         Ok(())
     }
 }
 
-/// The state that a call was given, its output, the fuel that it used, and what it has read.
-type Answer<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>, u64, Vec<(Bound<'py, PyBytes>, Option<Bound<'py, PyBytes>>)>);
+/// The state that a call was given, its output, the fuel that it used, and its reads and scans if it made any.
+type Answer = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
 
-/// Returns the answers to the first of these inputs, up to one that is no plain success, scans, or reads too much.
+/// Returns the answers to the first of these inputs. It stops at a call that is no plain success, or at a limit above.
 ///
-/// An input is what comes before the state and what comes behind it. `prefix` is how the keys of the module's rows begin.
+/// An input is the part before the module's state and the part after it. `prefix` starts the keys of the module's rows.
 #[pyfunction]
-pub fn call_in_a_row<'py>(
-    py: Python<'py>,
+pub fn call_in_a_row(
+    py: Python<'_>,
     engine: usize,
     linked: usize,
     call: ModuleCall,
     ticks: u64,
+    root: Option<&TreeNode>,
     prefix: &[u8],
     state: &[u8],
     inputs: Vec<(PyBackedBytes, PyBackedBytes)>,
-) -> PyResult<Vec<Answer<'py>>> {
+) -> PyResult<Vec<Answer>> {
     let Some(wasmtime) = WASMTIME.get() else { return Ok(Vec::new()) };
-    let made = py.detach(|| {
-        let (row, mut state, mut made) = (Row::default(), state.to_vec(), Vec::new());
-        let started = Instant::now();
+    py.detach(|| {
+        let mut row = Row { tree: root.map(|root| root.0.clone()), module_state: state.to_vec(), ..Row::default() };
+        let (mut answers, started) = (Vec::new(), Instant::now());
         for (before, behind) in &inputs {
             if started.elapsed() > MAX_DURATION {
                 break;
             }
             let mut input = before.to_vec();
-            write_bytes(&mut input, &state);
+            write_bytes(&mut input, &row.module_state);
             input.extend_from_slice(behind);
-            let answer =
-                wasmtime.make(engine as Pointer, linked as Pointer, &call, &input, Some(&row), &mut ticks.clone());
-            match answer {
+            match wasmtime.make(engine as Pointer, linked as Pointer, &call, &input, Some(&row), &mut ticks.clone()) {
                 Ok((output, fuel)) => {
-                    let given = state.clone();
-                    let followed = row.follow(&output, prefix, &mut state);
-                    made.push((given, output, fuel, row.read.take()));
+                    let state = row.module_state.clone();
+                    let read_set = Some(row.read_set.take()).filter(|set| set.reads.len() + set.scans.len() > 0);
+                    let followed = row.follow(&output, prefix);
+                    answers.push((state, output, fuel, read_set));
                     if followed.is_err() {
                         break;
                     }
@@ -125,12 +153,6 @@ pub fn call_in_a_row<'py>(
                 Err(Stop::Raised(error)) => return Err(error),
             }
         }
-        Ok(made)
-    })?;
-    let bytes = |data: Vec<u8>| PyBytes::new(py, &data);
-    let answers = made.into_iter().map(|(given, output, fuel, read)| {
-        let read = read.into_iter().map(|(key, found)| (bytes(key), found.map(bytes))).collect();
-        (bytes(given), bytes(output), fuel, read)
-    });
-    Ok(answers.collect())
+        Ok(answers)
+    })
 }

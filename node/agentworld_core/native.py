@@ -7,7 +7,7 @@ False say nothing here.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from agentworld_core.codec_plans import plan_of
 
@@ -20,8 +20,32 @@ except ImportError as error:  # of an installation for another system
 else:
     _failure = "is of another version than agent-world"
 
-INTERFACE = 6
+INTERFACE = 7
 _ACTION = 1
+
+
+class TreeNode(Protocol):
+    """A node of a state tree that is stored in Rust. It also has the attributes of ``world.tree.Leaf`` or ``Inner``."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or None."""
+        ...
+
+    def page(self, start: bytes, end: bytes, reverse: bool, room: int) -> tuple[bytes, int] | None:
+        """Return the page that answers a module's scan, and its number of entries; None if a key is not text."""
+        ...
+
+
+class ReadSet(Protocol):
+    """The reads and scans of a speculative call, with the answers that it got."""
+
+    def reads_match(self, root: TreeNode) -> bool:
+        """Return whether each read gets the same answer from this tree."""
+        ...
+
+    def scans_match(self, root: TreeNode) -> bool:
+        """Return whether each scan gets the same answer from this tree."""
+        ...
 
 
 def usable(installed: Any) -> Any:
@@ -75,18 +99,6 @@ def accept_actions(encodings: Sequence[bytes], world_id: str, most_nonce: int) -
     return accepted
 
 
-def leaf_digest(keys: Sequence[bytes], values: Sequence[bytes]) -> bytes | None:
-    """Returns the digest of a leaf of the state tree, None where there is no package."""
-    made: bytes | None = None if library is None else library.leaf_digest(keys, values)
-    return made
-
-
-def inner_digest(depth: int, first: bytes, children: Mapping[int, object]) -> bytes | None:
-    """Returns the digest of a branching of the state tree, None where there is no package."""
-    made: bytes | None = None if library is None else library.inner_digest(depth, first, children)
-    return made
-
-
 def use_wasmtime(version: str, sizes: Sequence[int], address_of: Callable[[str], int]) -> int | None:
     """Lets modules be called by the functions of this wasmtime, and returns the address of what they are to import.
 
@@ -116,19 +128,20 @@ def call_in_a_row(
     call: object,
     *,
     ticks: int,
+    root: TreeNode | None,
     rows: bytes,
     state: bytes,
     inputs: Sequence[tuple[bytes, bytes]],
-) -> list[tuple[bytes, bytes, int, list[tuple[bytes, bytes | None]]]]:
+) -> list[tuple[bytes, bytes, int, ReadSet | None]]:
     """Makes calls one after the other, each on the state and the rows that those before it leave.
 
     An input is what comes before the state and what comes behind it; the keys of the module's rows begin with ``rows``.
     Of each call up to the first that Python must judge it returns the state that it was given, its output, the fuel
-    that it used, and what it has read.
+    that it used, and its reads and scans. These are answered from the tree ``root``. Without it, no call can read.
     """
     if library is None:
         return []
-    made: list[Any] = library.call_in_a_row(engine, linked, call, ticks, rows, state, inputs)
+    made: list[Any] = library.call_in_a_row(engine, linked, call, ticks, root, rows, state, inputs)
     return made
 
 

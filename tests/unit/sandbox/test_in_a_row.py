@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 from collections import Counter
 
@@ -9,6 +10,7 @@ import pytest
 
 from agentworld.world import World
 from agentworld_core.world.modules.in_a_row import CallsInARow
+from agentworld_core.world.state import StateDraft
 from agentworld_sandbox import WasmSandbox
 from tests.prerequisites import needs_native
 
@@ -118,15 +120,15 @@ KINDS += ["town.expel", "agent.leave", "agent.register"]
 @needs_native
 def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path, monkeypatch):
     early = []
-    ask = CallsInARow.answer
+    ask = CallsInARow.take
 
     def counted(self, *given):
         answer = ask(self, *given)
-        if answer is not None and self._used > 1:  # the first in a row is made at its turn
+        if answer is not None:
             early.append(answer)
         return answer
 
-    monkeypatch.setattr(CallsInARow, "answer", counted)
+    monkeypatch.setattr(CallsInARow, "take", counted)
     scripts = [tmp_path / "town.py", tmp_path / "bank.py"]
     for script, text in zip(scripts, (TOWN, BANK), strict=True):
         script.write_text(text)
@@ -163,6 +165,71 @@ def _payload(kind, dice):
     if kind in ("agent.move", "agent.register"):
         return {"to" if kind == "agent.move" else "position": [dice.randrange(5), dice.randrange(5)]}
     return {"to": f"a{dice.randrange(10)}"} if kind in ("town.give", "town.expel") else {}
+
+
+QUEUE = """
+from agentworld import near, on, rows
+
+queue = rows("queue")
+
+
+@on("queue.push")
+def push(state, action):
+    queue[action.payload["key"]] = 1
+
+
+@on("queue.pop")
+def pop(state, action):
+    key, _ = next(queue.range("", limit=1))
+    del queue[key]
+    return key
+
+
+@on("queue.look")
+def look(state, action):
+    return len(near(0, 0, 50))
+"""
+
+
+@pytest.fixture
+def queue_world(tmp_path):
+    (script := tmp_path / "line.py").write_text(QUEUE)
+    return World([script])
+
+
+@needs_native
+def test_speculative_scans_see_the_rows_that_earlier_calls_have_changed(queue_world, monkeypatch):
+    ada = queue_world.agent("ada")
+    monkeypatch.setattr(WasmSandbox, "call", lambda *_: pytest.fail("a call was repeated at its turn"))
+    keys = [f"{number:02}" for number in range(12)]
+    actions = [ada.action("queue.push", key=key) for key in reversed(keys)] + [ada.action("queue.pop") for _ in keys]
+    assert [receipt.results["line"] for receipt in queue_world.step(actions)[12:]] == keys
+
+
+@needs_native
+def test_a_kind_whose_scan_was_outdated_is_not_speculated_again_in_the_step(queue_world, monkeypatch):
+    ada, runs, call_in_a_row = queue_world.agent("ada"), [], WasmSandbox.call_in_a_row
+    monkeypatch.setattr(WasmSandbox, "call_in_a_row", lambda *args, **kw: runs.append(1) or call_in_a_row(*args, **kw))
+    actions = []
+    for x in [500, 0] * 5:
+        actions += ada.action("agent.move", to=[x, 0]), ada.action("queue.look")
+    assert [receipt.results["line"] for receipt in queue_world.step(actions)[1::2]] == [0, 1] * 5
+    assert len(runs) == 1
+
+
+def test_a_step_frees_its_draft_without_the_garbage_collector(queue_world):
+    def count_drafts():
+        return sum(type(item) is StateDraft for item in gc.get_objects())
+
+    ada = queue_world.agent("ada")
+    actions = [ada.action("queue.look") for _ in range(3)]
+    gc.disable()
+    try:
+        before = count_drafts()
+        queue_world.step(actions)
+        assert count_drafts() == before
+    finally:
+        gc.enable()
 
 
 @pytest.mark.slow

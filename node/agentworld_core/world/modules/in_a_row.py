@@ -1,8 +1,9 @@
-"""Calls of a module for the actions of a step, made in a row before the turn of each.
+"""Speculative execution of module calls.
 
-A processor that has just made a call has all at hand for the next one, which then takes a third less. A call is a
-function of what it is given and of what it reads: at its turn an answer counts only if both are still the same, and
-otherwise the call is made again. So what a step comes to does not depend on guesses, as it does not with batches.
+Back-to-back calls are faster, because the module and the kernel do not evict each other from the CPU's caches. We
+therefore run calls ahead, and record the input state, the reads and the scans of each. When the kernel reaches an
+action, it uses the recorded result only if all three are unchanged; otherwise it repeats the call. Speculation never
+affects the result of a block.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from agentworld_core.world.modules.output import Trigger
+from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import EarlyAnswer
 
 MOST = 128
@@ -19,41 +21,54 @@ _SEARCHED_PER_CALL = 8
 
 
 class CallsInARow:
-    """The answers of one module that wait for their turn.
+    """The speculative results of one module that wait for their turn.
 
-    ``make`` makes the calls for some actions, as far as that is quick; ``read`` says what a key has now. How many are
-    asked for follows what became of the last ones.
+    ``world`` is the current state, or None if modules cannot read it. The number of calls in a row depends on how many
+    of the last ones were used.
     """
 
-    def __init__(
-        self,
-        make: Callable[[Sequence[Trigger], bytes], Sequence[EarlyAnswer]],
-        read: Callable[[bytes], bytes | None],
-    ):
-        self._make, self._read = make, read
+    def __init__(self, world: Reader | None):
+        self._world = world
         self._waiting: list[tuple[Trigger, EarlyAnswer]] = []  # the next one last
         self._size, self._used = 8, 0
         self._alone: set[tuple[str, ...]] = set()
-        """Kinds of actions that need calls of their own in this step, as those do whose rules look around."""
+        """Kinds of actions that get calls of their own in this step, because a call failed or a scan was outdated."""
 
-    def answer(self, action: Trigger, state: bytes, following: Iterable[Trigger]) -> EarlyAnswer | None:
-        """Returns what the module answers to an action in this state; None where it needs a call of its own."""
+    def take(self, action: Trigger, state: bytes) -> EarlyAnswer | None:
+        """Return the waiting result for an action in this state, or None if there is no valid one."""
+        if not self._waiting or action.kinds in self._alone:
+            return None
+        expected, answer = self._waiting.pop()
+        if expected is action and answer.state == state and self._check_reads(action, answer):
+            self._used += 1
+            return answer
+        self._waiting.clear()
+        self._size = max(1, self._used)
+        return None
+
+    def _check_reads(self, action: Trigger, answer: EarlyAnswer) -> bool:
+        """Return whether the reads and scans of a call would get the same answers now."""
+        if answer.read is None:
+            return True
+        root = None if self._world is None else self._world.native_root()
+        if root is None:
+            return False
+        if not answer.read.scans_match(root):
+            # A range changes more often than a key, for example whenever an agent moves in it. Further calls of this
+            # kind would probably be discarded too, together with all calls after them.
+            self._alone.add(action.kinds)
+            return False
+        return answer.read.reads_match(root)
+
+    def speculate(
+        self, action: Trigger, following: Iterable[Trigger], call: Callable[[Sequence[Trigger]], Sequence[EarlyAnswer]]
+    ) -> EarlyAnswer | None:
+        """Call the module for an action and for some that follow, and return the first result.
+
+        Returns None if the action needs a call of its own. ``call`` may stop before the last action.
+        """
         if action.kinds in self._alone:
             return None
-        if self._waiting:
-            expected, answer = self._waiting.pop()
-            if expected is action and answer.state == state and self._reads_the_same(answer):
-                self._used += 1
-                return answer
-            self._waiting.clear()
-            self._size = max(1, self._used)
-        return self._ask(action, state, following)
-
-    def _reads_the_same(self, answer: EarlyAnswer) -> bool:
-        read = self._read
-        return all(read(key) == found for key, found in answer.read)
-
-    def _ask(self, action: Trigger, state: bytes, following: Iterable[Trigger]) -> EarlyAnswer | None:
         # Without a limit, each action could search the rest of the block and find only kinds that are called alone.
         nearby = islice(following, _SEARCHED_PER_CALL * self._size)
         others = (other for other in nearby if other.kinds not in self._alone)
@@ -61,7 +76,7 @@ class CallsInARow:
         if len(actions) < 2:
             self._size = 2
             return None
-        answers = self._make(actions, state)
+        answers = call(actions)
         if len(answers) < len(actions):
             self._alone.add(actions[len(answers)].kinds)
         if not answers:

@@ -16,8 +16,6 @@ from agentworld_core.world.tree import (
     LEAF_LIMIT,
     MAX_KEY_BYTES,
     MAX_VALUE_BYTES,
-    Inner,
-    Leaf,
     Tree,
     TreeInner,
     TreeLeaf,
@@ -44,7 +42,7 @@ def nodes_of(tree: Tree) -> dict[str, bytes]:
     while stack:
         node = stack.pop()
         found[node.digest.hex()] = node.encoding()
-        if isinstance(node, Inner):
+        if not node.is_leaf:
             stack.extend(node.children.values())
     return found
 
@@ -276,7 +274,7 @@ def test_subtrees_cut_the_content_whatever_its_history():
     assert sum(node.weight for node in tree.subtrees(64 * 1024)) == whole
     for node in tree.subtrees(64 * 1024):
         assert tree.has_subtree(node, 64 * 1024)
-        assert isinstance(node, Leaf) or not tree.has_subtree(next(iter(node.children.values())), 64 * 1024)
+        assert node.is_leaf or not tree.has_subtree(next(iter(node.children.values())), 64 * 1024)
 
 
 def test_a_sorted_list_makes_the_same_tree():

@@ -154,9 +154,9 @@ class WastefulSandbox(FakeSandbox):
     def call_in_a_row(
         self, call: ModuleCall, inputs: Sequence[tuple[bytes, bytes]], *, rows: bytes, state: bytes
     ) -> Sequence[EarlyAnswer]:
-        wasted = [EarlyAnswer(b"another state", encoded({}), call.limits.fuel, [])] * (len(inputs) - 1)
+        wasted = [EarlyAnswer(b"another state", encoded({}), call.limits.fuel, None)] * (len(inputs) - 1)
         self.speculative_fuel += sum(answer.fuel_used for answer in wasted)
-        return [EarlyAnswer(state, encoded({}), self.fuel, []), *wasted]
+        return [EarlyAnswer(state, encoded({}), self.fuel, None), *wasted]
 
 
 def test_discarded_speculative_calls_have_a_fuel_limit():

@@ -1,0 +1,92 @@
+//! The reads and scans of modules, answered from a tree as `Reader` in `agentworld_core.world.modules.reading` does.
+
+use std::ops::ControlFlow;
+
+use pyo3::prelude::*;
+
+use crate::cbor::{self, write_head};
+use crate::nodes::TreeNode;
+use crate::tree::{KeyRange, Node};
+use crate::writing::write_bytes;
+
+/// The bytes that a page counts for its head and end, and for the two heads of an entry.
+const LIST_BYTES: usize = 4;
+const ENTRY_BYTES: usize = 9;
+
+/// Returns the first word of a key and the number of names that follow it, if modules may read keys with that word.
+fn readable_kind(key: &[u8]) -> Option<(&[u8], usize)> {
+    match key.split(|byte| *byte == b'/').next()? {
+        word @ (b"agent" | b"object") => Some((word, 1)),
+        word @ (b"row" | b"rows" | b"resource" | b"near") => Some((word, 2)),
+        _ => None,
+    }
+}
+
+/// Returns the value of a key, or None if there is none that modules may read.
+pub fn read<'a>(root: &'a Node, key: &[u8]) -> Option<&'a [u8]> {
+    let (_, names) = readable_kind(key)?;
+    let parts = std::str::from_utf8(key).ok()?.splitn(3, '/').count();
+    if parts == 1 + names { root.get(key) } else { None }
+}
+
+/// Returns the page of a scan and its number of entries; None if a key is not text. It descends if `start > end`.
+pub fn scan(root: &Node, start: &[u8], end: &[u8], room: u32) -> Option<(Vec<u8>, u64)> {
+    let (reverse, start, end) = (start > end, start.min(end), start.max(end));
+    let Some((word, _)) = readable_kind(start) else { return Some((vec![cbor::LIST << 5], 0)) };
+    let end_of_kind = [word, b"0"].concat(); // 0 follows /
+    page_of(root, &KeyRange { start, end: end.min(&end_of_kind), reverse }, room as usize)
+}
+
+/// Returns a CBOR list of the first keys of a range, each followed by its value, and their number.
+///
+/// The first entry is included whatever its size. The list ends with `true` if the range has further entries.
+pub fn page_of(root: &Node, range: &KeyRange, room: usize) -> Option<(Vec<u8>, u64)> {
+    let (mut items, mut size, mut count, mut is_text) = (Vec::with_capacity(1024), LIST_BYTES, 0, true);
+    let end = root.walk(range, &mut |(key, value)| {
+        size += key.len() + value.len() + ENTRY_BYTES;
+        if size > room && count > 0 {
+            return ControlFlow::Break(());
+        }
+        count += 1;
+        is_text &= std::str::from_utf8(key).is_ok();
+        write_head(&mut items, cbor::TEXT, key.len() as u64);
+        items.extend_from_slice(key);
+        write_bytes(&mut items, value);
+        ControlFlow::Continue(())
+    });
+    let mut page = Vec::with_capacity(items.len() + 10);
+    write_head(&mut page, cbor::LIST, 2 * count + u64::from(end.is_break()));
+    page.extend_from_slice(&items);
+    if end.is_break() {
+        write_head(&mut page, cbor::SIMPLE, cbor::TRUE);
+    }
+    is_text.then_some((page, count))
+}
+
+pub struct Scan {
+    pub start: Vec<u8>,
+    pub end: Vec<u8>,
+    pub room: u32,
+    pub page: Vec<u8>,
+}
+
+/// The reads and scans of one speculative call, with the answers that it got.
+#[pyclass(frozen)]
+#[derive(Default)]
+pub struct ReadSet {
+    pub reads: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    pub scans: Vec<Scan>,
+}
+
+#[pymethods]
+impl ReadSet {
+    /// Returns whether each read gets the same answer from this tree.
+    fn reads_match(&self, root: &TreeNode) -> bool {
+        self.reads.iter().all(|(key, value)| read(&root.0, key) == value.as_deref())
+    }
+
+    /// Returns whether each scan gets the same answer from this tree.
+    fn scans_match(&self, root: &TreeNode) -> bool {
+        self.scans.iter().all(|old| scan(&root.0, &old.start, &old.end, old.room).is_some_and(|new| new.0 == old.page))
+    }
+}
