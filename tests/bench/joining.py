@@ -33,7 +33,8 @@ PARAMETERS = dataclasses.replace(NEW_WORLD, leaseless=True)
 
 
 def measure_join(work_dir: Path, quick: bool) -> list[Result]:
-    height, joins = (300, 1) if quick else (HEIGHT, 7)
+    # In a world with a single snapshot, a new node would start from the genesis instead.
+    height, joins = (600, 1) if quick else (HEIGHT, 7)
     history_dir = prepare_history(work_dir if quick else ROOT / "build", height)
     world = Validators(work_dir / "world", count=1, parameters=PARAMETERS)
     shutil.copytree(history_dir / "data", world.data_dir)
