@@ -14,7 +14,7 @@ use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
 
 use crate::cbor::{Done, Stop};
-use crate::row::Row;
+use crate::row::Speculation;
 
 /// The version of wasmtime whose headers say what is declared here, and the sizes of what its functions fill.
 const FORM: (&str, [usize; 3]) = ("50.0.1", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
@@ -149,7 +149,7 @@ impl Wasmtime {
         linked: Pointer,
         call: &ModuleCall,
         input: &[u8],
-        row: Option<&Row>,
+        row: Option<&Speculation>,
         ticks: &mut u64,
     ) -> Done<(Vec<u8>, u64)> {
         let access = Access { call, row, charged: Cell::new(0), memory: Cell::new(None), raised: Cell::new(None) };
@@ -256,7 +256,7 @@ fn part(memory: &mut [u8], place: u32, length: usize) -> Done<&mut [u8]> {
 /// What the module of a call asks of the world, what that has cost, and the error that Python has raised there.
 struct Access<'a> {
     call: &'a ModuleCall,
-    row: Option<&'a Row>,
+    row: Option<&'a Speculation>,
     charged: Cell<u64>,
     /// None before the instance is made.
     memory: Cell<Option<Item>>,

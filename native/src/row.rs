@@ -21,25 +21,24 @@ use crate::writing::write_bytes;
 /// The most that the calls may read in total, because it is kept until their turn.
 const MAX_READ_BYTES: usize = 8 * 1024 * 1024;
 
-/// The most rows that the calls may change in total, because no fuel pays for the rows of a discarded result.
-const MAX_CHANGED_ROWS: usize = 2048;
+/// No further call follows one that changes more rows, because no fuel pays for the rows of a discarded result.
+const MAX_ROWS_PER_CALL: u64 = 32;
 
 /// No further call starts after this time. A proposer cannot check its deadline until the calls return.
 const MAX_DURATION: Duration = Duration::from_millis(100);
 
 /// The world as the next call sees it.
 #[derive(Default)]
-pub struct Row {
+pub struct Speculation {
     /// None if the module may not read the world.
     tree: Tree,
     module_state: Vec<u8>,
-    changed_rows: usize,
     /// The reads and scans of the current call.
     read_set: RefCell<ReadSet>,
     read_bytes: Cell<usize>,
 }
 
-impl Row {
+impl Speculation {
     pub fn read(&self, key: Vec<u8>) -> Done<Option<Vec<u8>>> {
         let value = reading::read(self.root()?, &key);
         self.count_read(key.len() + value.map_or(0, <[u8]>::len))?;
@@ -72,7 +71,7 @@ impl Row {
             match reader.text()? {
                 "refuse" => return Ok(()), // it changes nothing
                 "new_state" => new_state = Some(reader.bytes()?),
-                "rows" => self.parse_rows(&mut reader, prefix, &mut rows)?,
+                "rows" => Self::parse_rows(&mut reader, prefix, &mut rows)?,
                 _ => reader.skip()?,
             }
         }
@@ -88,19 +87,20 @@ impl Row {
 
     /// Refuses rows that the tree cannot hold. The kernel has not checked the output yet.
     fn parse_rows<'a>(
-        &mut self,
         reader: &mut Reader<'a>,
         prefix: &[u8],
         rows: &mut BTreeMap<Vec<u8>, Option<&'a [u8]>>,
     ) -> Done<()> {
         let count = reader.argument(cbor::MAP)?;
+        if count > MAX_ROWS_PER_CALL - rows.len() as u64 {
+            return Err(Stop::Refused);
+        }
         for _ in 0..reader.open(count)? {
             let key = [prefix, reader.text()?.as_bytes()].concat();
             let start = reader.at;
             reader.skip()?;
             let row = reader.since(start);
-            self.changed_rows += 1;
-            if key.len() > MAX_KEY_BYTES || row.len() > MAX_VALUE_BYTES || self.changed_rows > MAX_CHANGED_ROWS {
+            if key.len() > MAX_KEY_BYTES || row.len() > MAX_VALUE_BYTES {
                 return Err(Stop::Refused);
             }
             rows.insert(key, (row != [NULL_BYTE]).then_some(row));
@@ -113,7 +113,7 @@ impl Row {
 /// The state that a call was given, its output, the fuel that it used, and its reads and scans if it made any.
 type Answer = (Vec<u8>, Vec<u8>, u64, Option<ReadSet>);
 
-/// Returns the answers to the first of these inputs. It stops at a call that is no plain success, or at a limit above.
+/// Returns the answers to the first of these inputs. It stops at a call that fails, or at one of the limits above.
 ///
 /// An input is the part before the module's state and the part after it. `prefix` starts the keys of the module's rows.
 #[pyfunction]
@@ -130,20 +130,21 @@ pub fn call_in_a_row(
 ) -> PyResult<Vec<Answer>> {
     let Some(wasmtime) = WASMTIME.get() else { return Ok(Vec::new()) };
     py.detach(|| {
-        let mut row = Row { tree: root.map(|root| root.0.clone()), module_state: state.to_vec(), ..Row::default() };
+        let tree = root.map(|root| root.0.clone());
+        let mut world = Speculation { tree, module_state: state.to_vec(), ..Speculation::default() };
         let (mut answers, started) = (Vec::new(), Instant::now());
         for (before, behind) in &inputs {
             if started.elapsed() > MAX_DURATION {
                 break;
             }
             let mut input = before.to_vec();
-            write_bytes(&mut input, &row.module_state);
+            write_bytes(&mut input, &world.module_state);
             input.extend_from_slice(behind);
-            match wasmtime.make(engine as Pointer, linked as Pointer, &call, &input, Some(&row), &mut ticks.clone()) {
+            match wasmtime.make(engine as Pointer, linked as Pointer, &call, &input, Some(&world), &mut ticks.clone()) {
                 Ok((output, fuel)) => {
-                    let state = row.module_state.clone();
-                    let read_set = Some(row.read_set.take()).filter(|set| set.reads.len() + set.scans.len() > 0);
-                    let followed = row.follow(&output, prefix);
+                    let state = world.module_state.clone();
+                    let read_set = Some(world.read_set.take()).filter(|set| set.reads.len() + set.scans.len() > 0);
+                    let followed = world.follow(&output, prefix);
                     answers.push((state, output, fuel, read_set));
                     if followed.is_err() {
                         break;

@@ -168,9 +168,10 @@ def test_a_speculative_call_cannot_read_if_the_module_is_given_no_world(sandbox:
         ({"k" * (MAX_KEY_BYTES - len("row/a/")): 1}, 5),
         ({"k" * MAX_KEY_BYTES: 1}, 1),
         ({"k": bytes(70_000)}, 1),
-        ({str(number): 1 for number in range(1000)}, 3),
+        ({str(number): 1 for number in range(32)}, 5),
+        ({str(number): 1 for number in range(33)}, 1),
     ],
-    ids=["longest key", "key too long", "row too large", "too many rows in total"],
+    ids=["longest key", "key too long", "row too large", "most rows", "too many rows"],
 )
 def test_speculation_ends_at_rows_beyond_its_limits(sandbox: WasmSandbox, rows: dict[str, Any], calls: int) -> None:
     call = create_call(sandbox, "echo", random_world(0), output_bytes=2**17)
