@@ -70,6 +70,7 @@ class StateFiles:
         try:
             data = zlib.decompress(self._files.read(self._folder / str(height)))
             entries = decode(TreeLeaf, data, limit=2 * LARGEST_STATE)
+            del data  # the tree in Rust copies the entries, and three copies of a state would exceed its budget
             return tree_from_sorted(list(zip(entries.keys, entries.values, strict=True)))
         except (OSError, ValueError, zlib.error, AgentWorldError) as error:
             log.warning("the file of the state of height %d cannot be read: %s", height, error)
