@@ -1,7 +1,6 @@
-"""The quick way of codec, check of actions and calls of modules: ``agentworld_native``, where that is installed.
+"""Interface to the optional Rust extension, which speeds up the codec, signatures, the state tree and module calls.
 
-It only ever accepts. What it does not take goes through the Python code, whose verdicts and errors are law: None and
-False say nothing here.
+The extension never refuses an input. If it returns None or False, the Python code decides, and raises the error.
 """
 
 from __future__ import annotations

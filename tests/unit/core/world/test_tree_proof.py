@@ -17,7 +17,10 @@ pytestmark = pytest.mark.usefixtures("with_and_without_native")
 KEYS = st.binary(min_size=1, max_size=6) | st.text("ab/", min_size=1, max_size=10).map(str.encode)
 CONTENTS = st.dictionaries(KEYS, st.integers(0, 1500).map(bytes), max_size=40)
 
-TREE = Tree.of({b"agent/%04d" % number: b"value-%d" % number * 12 for number in range(800)})
+
+@pytest.fixture(scope="module")
+def large_tree(with_and_without_native):
+    return Tree.of({b"agent/%04d" % number: b"value-%d" % number * 12 for number in range(800)})
 
 
 @given(CONTENTS, KEYS)
@@ -51,24 +54,24 @@ def test_a_proof_of_one_state_proves_nothing_of_another(contents, others, key):
 
 
 @pytest.mark.parametrize("key", [b"agent/0400", b"agent/9999", b"agent/04000", b"zebra", b"agent"])
-def test_missing_and_extra_nodes_are_refused(key):
-    proof = TREE.prove(key)
-    expected = TREE.get(key)
-    assert verify_proof(TREE.root, key, proof) == expected
+def test_missing_and_extra_nodes_are_refused(large_tree, key):
+    proof = large_tree.prove(key)
+    expected = large_tree.get(key)
+    assert verify_proof(large_tree.root, key, proof) == expected
     with pytest.raises(InvalidProof):
-        verify_proof(TREE.root, key, dataclasses.replace(proof, nodes=proof.nodes[:-1]))
+        verify_proof(large_tree.root, key, dataclasses.replace(proof, nodes=proof.nodes[:-1]))
     with pytest.raises(InvalidProof):
-        verify_proof(TREE.root, key, dataclasses.replace(proof, nodes=(*proof.nodes, proof.nodes[-1])))
+        verify_proof(large_tree.root, key, dataclasses.replace(proof, nodes=(*proof.nodes, proof.nodes[-1])))
     with pytest.raises(InvalidProof):
-        verify_proof(TREE.root, key, StateProof(nodes=()))
+        verify_proof(large_tree.root, key, StateProof(nodes=()))
     if len(proof.nodes) > 1:
         with pytest.raises(HashMismatch):
-            verify_proof(TREE.root, key, dataclasses.replace(proof, nodes=proof.nodes[::-1]))
+            verify_proof(large_tree.root, key, dataclasses.replace(proof, nodes=proof.nodes[::-1]))
 
 
-def test_the_proof_of_another_key_is_refused_where_the_paths_part():
+def test_the_proof_of_another_key_is_refused_where_the_paths_part(large_tree):
     with pytest.raises(AgentWorldError):
-        verify_proof(TREE.root, b"agent/0799", TREE.prove(b"agent/0000"))
+        verify_proof(large_tree.root, b"agent/0799", large_tree.prove(b"agent/0000"))
 
 
 def test_the_empty_state_proves_absence():
