@@ -297,7 +297,8 @@ unsafe extern "C" fn answer(python: Pointer, caller: Pointer, values: *mut Value
 impl Access<'_> {
     fn ask(&self, memory: &mut [u8], asked: &[u32]) -> Done<u32> {
         self.charge(READ_FUEL)?;
-        let mut key = |place, size| part(memory, place, size as usize).map(|key| key[..key.len().min(TAKEN_OF_KEY)].to_vec());
+        let mut key =
+            |place, size| part(memory, place, size as usize).map(|key| key[..key.len().min(TAKEN_OF_KEY)].to_vec());
         let (found, into, room) = match (asked, self.row) {
             (&[place, size, into, room], row) => {
                 let key = key(place, size)?;

@@ -17,9 +17,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import ActionEnvelope
 
 BUSY_ACTIONS = 16
-"""Gossip is deferred only after a block with at least this many actions. A quiet world has no CPU time to save."""
+"""Deferring starts with a block or a burst of at least this many actions. A quiet world has no CPU time to save."""
 STALL_MS = 1500
-"""Deferring ends this long after the last block.
+"""Deferring ends this long after it started, unless a block is executed or committed meanwhile.
 
 Deferred actions count as pending work, so that a follower starts its timeout against a silent leader as early as it
 would otherwise. This time is well below that timeout, so invalid gossip is discarded before it can cost a round.
@@ -47,6 +47,7 @@ class DeferredActions:
         self._nonces: set[tuple[str, int]] = set()
         self.bytes = 0
         self._busy_until_ms: int | None = None
+        self._may_defer_burst = False
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -67,7 +68,11 @@ class DeferredActions:
         and only the check can tell which.
         """
         if not self._is_busy(now_ms):
-            return entries
+            # Agents often act all at once, after a pause. Only one such burst is deferred between two blocks.
+            # Otherwise a stream of invalid gossip would look like pending work for ever, and cause timeouts.
+            if not self._may_defer_burst or self._entries or len(entries) < BUSY_ACTIONS:
+                return entries
+            self._may_defer_burst, self._busy_until_ms = False, now_ms + STALL_MS
         for position, entry in enumerate(entries):
             action = entry.action
             encoded, known = encode(action), self._entries.get(action.action_id)
@@ -85,7 +90,13 @@ class DeferredActions:
     def note_block(self, action_ids: Sequence[str], now_ms: int) -> int:
         """Drop the actions of a committed block, and return how many of them were deferred."""
         self._busy_until_ms = now_ms + STALL_MS if len(action_ids) >= BUSY_ACTIONS else None
+        self._may_defer_burst = True
         return self.remove(action_ids)
+
+    def note_execution(self, now_ms: int) -> None:
+        """Note that the next block is being executed. A block that takes long on a slow machine is not a stall."""
+        if self._is_busy(now_ms):
+            self._busy_until_ms = now_ms + STALL_MS
 
     def is_due(self, now_ms: int) -> bool:
         """Return whether the actions must be admitted, because the world is no longer busy or one of them is old."""

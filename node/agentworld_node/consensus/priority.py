@@ -35,6 +35,11 @@ class ExecutionPriority:
         self._released = asyncio.Event()
         self._waiting = 0
 
+    @property
+    def is_executing(self) -> bool:
+        """Whether a block is being built or validated now."""
+        return bool(self._started_at)
+
     @contextlib.contextmanager
     def executing(self) -> Iterator[None]:
         """Mark the time in which a block is built or validated."""

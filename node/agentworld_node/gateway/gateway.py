@@ -487,6 +487,8 @@ class GatewayRole:
         while True:
             await self._has_deferred.wait()
             await asyncio.sleep(DEFERRED_POLL_SECONDS)
+            if self.priority.is_executing:
+                self.deferred.note_execution(monotonic_ms())
             if self.deferred.is_due(monotonic_ms()) or not self.validator.is_follower:
                 await self.priority.wait_for_starved_executions()
                 await self.admit_deferred()

@@ -14,7 +14,7 @@ from agentworld_core.errors import Busy, NonceUsed, NotFound
 from agentworld_core.ledger.omissions import Omission, SetAside
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering import deferred as deferred_module
-from agentworld_core.ordering.deferred import BUSY_ACTIONS
+from agentworld_core.ordering.deferred import BUSY_ACTIONS, STALL_MS, DeferredActions, GossipedAction
 from agentworld_core.ordering.mempool import MempoolLimits, NonceContested, Waiting
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.gateway import Accepted
@@ -106,6 +106,27 @@ async def test_actions_over_the_limit_are_checked_at_once_and_do_not_overtake(
     assert follower.pooled == []
     await follower.hear(moves[2])
     assert (len(follower.it.deferred), follower.pooled) == (0, moves)
+
+
+def test_a_slow_execution_extends_the_deferring_but_does_not_restart_it() -> None:
+    deferred, entry = DeferredActions(), GossipedAction(move("a0"), "peer-x", 1, 0)
+    deferred.note_block(AGENTS, 0)
+    deferred.defer([entry], 0)
+    deferred.note_execution(STALL_MS - 1)
+    assert (deferred.is_due(2 * STALL_MS - 2), deferred.is_due(2 * STALL_MS - 1)) == (False, True)
+    deferred.note_execution(2 * STALL_MS)
+    assert deferred.is_due(2 * STALL_MS)
+
+
+def test_one_burst_is_deferred_after_each_block() -> None:
+    deferred, burst = DeferredActions(), [GossipedAction(move(name), "peer-x", 1, 0) for name in AGENTS]
+    for now_ms in (0, 10 * STALL_MS):
+        deferred.note_block([], now_ms)
+        assert deferred.defer(burst[:1], now_ms) == burst[:1]
+        assert not deferred.defer(burst, now_ms)
+        assert deferred.is_due(now_ms + STALL_MS)
+        deferred.clear()
+        assert deferred.defer(burst, now_ms + STALL_MS) == burst
 
 
 async def test_a_deferred_action_is_never_reported_as_unknown(follower: Follower) -> None:
