@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import statistics
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -50,8 +51,12 @@ def measure_town(work_dir: Path, quick: bool) -> list[Result]:
 
 
 def measure_memory(work_dir: Path, quick: bool) -> list[Result]:
-    """Measure the resident memory of one validator before and after an hour at a steady rate."""
-    population, minutes, minute_seconds = (QUICK_POPULATION, 2, 0.2) if quick else (POPULATION, 60, 60)
+    """Measure the resident memory of one validator before and after an hour at a steady rate.
+
+    The environment variable MEMORY_MINUTES sets another duration, which the result then states.
+    """
+    full_minutes = int(os.environ.get("MEMORY_MINUTES", "60"))
+    population, minutes, minute_seconds = (QUICK_POPULATION, 2, 0.2) if quick else (POPULATION, full_minutes, 60)
     with running_town(work_dir / "town", validators=1, population=population) as world:
         (pid,) = world.pids
         at_start, actions = memory_mib(pid), 0
@@ -61,7 +66,8 @@ def measure_memory(work_dir: Path, quick: bool) -> list[Result]:
         at_end = memory_mib(pid)
     assert actions, "no action succeeded"
     town = f"Town of {population:,} agents, 1 validator"
+    end = f"after {minutes} minutes and {actions:,} actions"
     return [
         Result(id="memory", case=f"{town}: memory at the start", ours=at_start, unit="MiB"),
-        Result(id="memory", case=f"{town}: memory after an hour with {actions:,} actions", ours=at_end, unit="MiB"),
+        Result(id="memory", case=f"{town}: memory {end}", ours=at_end, unit="MiB"),
     ]
