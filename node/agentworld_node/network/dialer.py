@@ -28,8 +28,12 @@ _DIAL_SECONDS = 8.0
 _MOST_ADDRESSES = 4
 _SIMULTANEOUS_SECONDS = 3.0
 
-Dial = Callable[[str, int, str], Awaitable[str]]
-"""Connects with the peer of an id, or with anybody for none, at an IP address and port; returns who has answered."""
+Dial = Callable[[str, int, str, str], Awaitable[str]]
+"""Connects to a peer and returns the peer id that answered.
+
+The arguments are the IP address, the port, the expected peer id (empty to accept any peer), and the host name that
+was resolved (empty if the address was an IP address).
+"""
 
 
 class _Target:
@@ -121,10 +125,11 @@ class Dialer:
     async def _try(self, target: _Target) -> bool:
         for address in target.peer.addresses:
             host, port = split_address(address)
+            host_name = "" if _is_ip_address(host) else host.removesuffix(".")
             for ip in await self._resolve(target, host):
                 try:
                     async with asyncio.timeout(_DIAL_SECONDS):
-                        target.peer_id = await self._dial(ip, port, target.peer.peer_id)
+                        target.peer_id = await self._dial(ip, port, target.peer.peer_id, host_name)
                 except (AgentWorldError, OSError) as error:
                     logger.debug("dialling %s at %s: %r", target.peer_id, address, error)
                 if target.peer_id in self._connected:
@@ -176,13 +181,19 @@ def resolve(host: str, *, from_afar: bool = False) -> Future[list[str]]:
         else:
             found.set_result([ip for ip in ips if not (from_afar and is_local(ip))][:_MOST_ADDRESSES])
 
+    if _is_ip_address(host):
+        look_up()
+    else:
+        threading.Thread(target=look_up, name="resolve", daemon=True).start()
+    return found
+
+
+def _is_ip_address(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
-        threading.Thread(target=look_up, name="resolve", daemon=True).start()
-    else:
-        look_up()
-    return found
+        return False
+    return True
 
 
 def is_local(host: str) -> bool:

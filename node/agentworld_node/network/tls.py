@@ -451,10 +451,11 @@ class TlsNetwork:
             self.counts.add("connections_closed")
             self.changed(stream.peer_id, self._dialer)
 
-    async def _dial(self, ip: str, port: int, peer_id: str) -> str:
+    async def _dial(self, ip: str, port: int, peer_id: str, host_name: str = "") -> str:
         stream, loop = TlsStream(self, expects=peer_id), asyncio.get_running_loop()
+        # The host name is sent as SNI, so that one proxy with TLS passthrough can route to several nodes.
         await _open(
-            stream, loop.create_connection(lambda: stream, ip, port, ssl=dialling_context(), server_hostname="")
+            stream, loop.create_connection(lambda: stream, ip, port, ssl=dialling_context(), server_hostname=host_name)
         )
         return stream.peer_id
 

@@ -13,7 +13,7 @@ class OlderNetwork(TlsNetwork):
     def __init__(self, config: NetworkConfig, **options: Any):
         super().__init__(config, **options | {"libp2p": lambda: True})
 
-    async def _dial(self, _ip: str, _port: int, _peer_id: str) -> str:
+    async def _dial(self, _ip: str, _port: int, _peer_id: str, _host_name: str) -> str:
         raise PeerUnavailable("it has no TLS streams")
 
     async def _accept(self, connection: socket.socket) -> None:

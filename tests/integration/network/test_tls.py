@@ -243,3 +243,15 @@ async def test_a_giver_that_lies_about_its_neighbours_keeps_a_members_word_from_
     await eventually(lambda: between.streams[liar.peer_id].neighbours == {far.peer_id})
     liar.streams[between.peer_id].give(Kind.SIGNED, author.envelopes.make(TOPIC, b"vote"), lane=TOPIC)
     await eventually(lambda: got == [(author.peer_id, b"vote")])
+
+
+@pytest.mark.parametrize(("host", "sent"), [("localhost", "localhost"), ("127.0.0.1", None)])
+async def test_a_dial_names_the_host_so_that_a_proxy_can_route_by_it(nets: Group, host: str, sent: str | None) -> None:
+    dialling, answering = nets.make(), nets.make()
+    await dialling.start()
+    await answering.start()
+    server_names = []
+    answering._context.sni_callback = lambda _connection, name, _context: server_names.append(name)
+    dialling.set_peers([Peer(answering.peer_id, (f"{host}:{answering.port}",))])
+    await eventually(lambda: answering.peer_id in dialling.streams)
+    assert set(server_names) == {sent}

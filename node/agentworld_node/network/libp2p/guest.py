@@ -145,7 +145,7 @@ class Guest:
     async def get(self, key: str) -> Sequence[bytes]:
         return await self._run(lambda session: session.kademlia.get(key), [], _DISCOVERY_SECONDS)
 
-    async def _dial(self, ip: str, port: int, peer_id: str) -> str:
+    async def _dial(self, ip: str, port: int, peer_id: str, _host_name: str) -> str:
         answered = await self._run(lambda session: session.dial(ip, port, peer_id), "", _DIAL_SECONDS)
         if not answered:
             raise PeerUnavailable("it does not answer, or not as libp2p")
