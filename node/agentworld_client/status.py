@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from agentworld_client.clock_skew import ClockSkew, find_skews
 from agentworld_core.consensus.status import ProgressVerdict, world_verdict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import is_hash, is_key_id
@@ -18,6 +19,11 @@ from agentworld_core.messages import Directory
 
 IN_SYNC, LAGGING, SYNCING = "in_sync", "lagging", "syncing"
 """States of a node's sync: at the head, behind it, or without an answer from any peer yet."""
+
+# Values of ``sync.reason`` that the operator and the supervisor recognize. Version 0.1.0 uses the same texts.
+STOPPING = "stopping"
+NO_PEER = "no peer is connected"
+NOT_COMPARED = "it has not compared its revocations with a quorum of the members yet"
 
 NEARLY_FULL_PERCENT = 80
 """From here on a volume should grow: that takes a while, and blocks come on meanwhile."""
@@ -64,6 +70,10 @@ def _items(value: object) -> list[Any]:
 
 def _number(value: object) -> int:
     return value if type(value) is int and 0 <= value < 2**53 else 0
+
+
+def _offset(value: object) -> int | None:
+    return value if type(value) is int and abs(value) < 2**53 else None
 
 
 def _flag(value: object) -> bool:
@@ -193,10 +203,25 @@ class MemberSeen:
     height: int = _said(_number)
     connected: bool = _said(_flag)
     in_step: bool = _said(_flag)
+    clock_offset_ms: int | None = _said(_offset)
+    """How far its clock is ahead of this node's; None if it is not connected, or runs version 0.1.0."""
 
 
 def _members_seen(value: object) -> tuple[MemberSeen, ...]:
     return tuple(map(_part(MemberSeen), _items(value)))
+
+
+@dataclass(frozen=True, kw_only=True)
+class OpenProposal:
+    """A proposal that can still be applied, with the governance keys that have created or approved it."""
+
+    number: int = _said(_number)
+    state: str = _said(_text)
+    key_ids: tuple[str, ...] = _said(_key_ids)
+
+
+def _proposals(value: object) -> tuple[OpenProposal, ...]:
+    return tuple(map(_part(OpenProposal), _items(value)))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -329,6 +354,7 @@ class NodeStatus:
     """The size of the world's state, as its limit counts it."""
     state_limit_bytes: int = _said(_number, "state.limit_bytes")
     """The maximum state size; 0 before protocol version 4."""
+    open_proposals: tuple[OpenProposal, ...] = _said(_proposals)
     evidence: tuple[EvidenceSummary, ...] = _said(_evidence)
     alerts: AlertsState = _said(_part(AlertsState))
 
@@ -336,6 +362,17 @@ class NodeStatus:
     def in_sync(self) -> bool:
         """True when the node is at the head as far as it knows."""
         return self.sync_state == IN_SYNC
+
+    @property
+    def awaits_quorum(self) -> bool:
+        """True when the node has all blocks that it knows of, and is out of sync only because it reaches no quorum."""
+        return self.lag == 0 and self.sync_reason.startswith((NO_PEER, NOT_COMPARED))
+
+    @property
+    def clock_skews(self) -> list[ClockSkew]:
+        """The clocks that differ from the majority, as this node has measured them."""
+        offsets = {one.node_id: one.clock_offset_ms for one in self.members if one.clock_offset_ms is not None}
+        return find_skews(self.node_id, offsets)
 
     @property
     def nearly_full(self) -> bool:

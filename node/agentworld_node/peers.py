@@ -18,7 +18,9 @@ def peers_document(node: Node) -> dict[str, Any]:
     network, now = node.network, monotonic_ms()
     connected, counters = network.connected(), network.counters()
     listed = {peer.peer_id for peer in node.peers_file.content if peer.peer_id}  # an observer may list addresses alone
-    names = _names(node)
+    names, offsets = _names(node), node.clocks.offsets_ms()
+    members = node.ledger.directory_at(node.ledger.height + 1).members
+    clock_offsets = {member.peer_id: offsets.get(member.member_id) for member in members}
     found = dict.fromkeys([*connected, *sorted(listed), *node.scores.banned(now)])
     return {
         "world_id": node.config.world_id,
@@ -29,6 +31,7 @@ def peers_document(node: Node) -> dict[str, Any]:
                 **_identity(names, peer_id),
                 "listed": peer_id in listed,
                 "connected": peer_id in connected,
+                "clock_offset_ms": clock_offsets.get(peer_id),
                 **_score(node, peer_id, now),
             }
             for peer_id in found

@@ -8,7 +8,17 @@ import time
 from importlib import metadata
 from typing import Any
 
-from agentworld_client.status import IN_SYNC, LAGGING, SYNCING, AlertsState, Epoch, EvidenceSummary, Head, NodeStatus
+from agentworld_client.status import (
+    IN_SYNC,
+    LAGGING,
+    SYNCING,
+    AlertsState,
+    Epoch,
+    EvidenceSummary,
+    Head,
+    MemberSeen,
+    NodeStatus,
+)
 from agentworld_core.consensus.equivocation import offender_of, place_of
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.consensus.status import HeightView, verdict
@@ -18,6 +28,7 @@ from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vo
 from agentworld_core.world.modules.capacity import state_limit, state_size
 from agentworld_core.world.state import RULES
 from agentworld_node.node import Node
+from agentworld_node.open_proposals import OpenProposals
 
 
 class StatusReporter:
@@ -27,6 +38,7 @@ class StatusReporter:
         self._node = node
         self._started_at = time.monotonic()
         self._version = metadata.version("agent-world")  # read from a file, which is too much for each status
+        self._open_proposals = OpenProposals()
         register_gauges(node)
 
     def status(self) -> NodeStatus:
@@ -81,7 +93,7 @@ class StatusReporter:
             mempool_actions=len(node.mempool),
             connected_peers=tuple(node.network.connected()),
             expected_peers=len(node.peers_file.content),
-            members=sync.presence.members(but=node.config.node_id),
+            members=_members(node),
             storage_state="full" if ledger.full else "ok",
             storage_used_percent=int(100 * used_ratio(node)),
             storage_checked=node.healer.is_whole,
@@ -94,6 +106,7 @@ class StatusReporter:
             bucket_late=node.bucket.late,
             state_bytes=state_size(chain.tree),
             state_limit_bytes=state_limit(chain.tree),
+            open_proposals=self._open_proposals.read(chain.tree),
             evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
             alerts=AlertsState() if node.alerts is None else node.alerts.state(),
         )
@@ -134,6 +147,12 @@ def used_ratio(node: Node) -> float:
     except OSError:
         return 0.0
     return disk.used / max(disk.used + disk.free, 1)
+
+
+def _members(node: Node) -> tuple[MemberSeen, ...]:
+    offsets = node.clocks.offsets_ms()
+    members = node.sync.presence.members(but=node.config.node_id)
+    return tuple(dataclasses.replace(member, clock_offset_ms=offsets.get(member.node_id)) for member in members)
 
 
 def _epoch(scheduled: ScheduledDirectory) -> Epoch:

@@ -13,15 +13,17 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld_client import clock_skew
 from agentworld_client import keys as key_files
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
+from agentworld_client.conditions import listing
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient, newest
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
-from agentworld_core.errors import InvalidField, TimedOut
+from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope, Genesis
 from agentworld_core.signing import Ed25519Signer
@@ -140,7 +142,21 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
     if "refused" in states or any(receipt.get("ok") is False for receipt in receipts):
         raise typer.Exit(FAILED)
     if "unknown" in states or (wait and any(state != "committed" for state in states)):
-        raise TimedOut("it is not known yet whether all actions are committed", remedy=_how_to_repeat(actions))
+        causes = [] if "unknown" in states else await _ask_for_clock_problems(client)
+        message = "; ".join(["it is not known yet whether all actions are committed", *causes])
+        raise TimedOut(message, remedy=_how_to_repeat(actions))
+
+
+async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
+    """Return the wrong clocks that may explain a timeout. A gateway does not refuse actions on one peer's word."""
+    try:
+        return _describe_clocks(NodeStatus.from_json(await client.status()))
+    except AgentWorldError as error:
+        return [f"the status of the node cannot be read: {error.message}"]
+
+
+def _describe_clocks(status: NodeStatus) -> list[str]:
+    return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
 
 
 class _Typed(str):
@@ -346,6 +362,18 @@ def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tup
     return [(label, problem) for label, problem in rows if problem]
 
 
+def _summarize_clocks(status: NodeStatus) -> str:
+    """Return the wrong clocks, or else the largest offset and the validators that were not measured."""
+    offsets = [abs(member.clock_offset_ms) for member in status.members if member.clock_offset_ms is not None]
+    unmeasured = [member.node_id for member in status.members if member.clock_offset_ms is None]
+    parts = _describe_clocks(status)
+    if offsets and not parts:
+        parts.append(f"within {max(offsets) / 1000:.1f} s of this node")
+    if unmeasured:
+        parts.append(f"not measured: {listing(unmeasured)}")
+    return "; ".join(parts) or "-"
+
+
 def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
     def for_people() -> None:
         if world is not None:
@@ -365,6 +393,7 @@ def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
                 ("mempool", found["mempool"]["actions"]),
                 ("progress", found["consensus"]["message"]),
                 *_proposer_problems(NodeStatus.from_json(found), world),
+                ("clocks", _summarize_clocks(NodeStatus.from_json(found))),
                 # Gateways are not listed: nobody needs them.
                 ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
             ],

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from agentworld_client import clock_skew
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER
@@ -27,6 +28,8 @@ network_app = command_group("network", "See who is connected, who has what, and 
 async def peers(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Show the peers of a node: who is connected, how fast they answer, and who is banned, until when and why.
 
+    Clock is how far a validator's clock is ahead of this node's.
+
     Strikes are wrong messages and answers of the last minutes. A ban counts for one kind of message, or for any
     connection. Strangers lose their connection with three strikes in some ten minutes.
     """
@@ -42,12 +45,13 @@ def _print_peers(found: Mapping[str, Any]) -> None:
             ", ".join(peer["roles"]) or None,
             "yes" if peer["connected"] else "no",
             None if peer["latency_ms"] is None else f"{peer['latency_ms']} ms",
+            _format_clock(peer.get("clock_offset_ms")),
             peer["strikes"],
             "; ".join([*map(_ban, peer["bans"]), *filter(None, [peer["pause"]])]) or None,
         ]
         for peer in found["peers"]
     ]
-    columns = ["Peer", "Roles", "Connected", "Latency", "Strikes", "Trouble"]
+    columns = ["Peer", "Roles", "Connected", "Latency", "Clock", "Strikes", "Trouble"]
     print_rows(columns, rows, empty=f"{found['node_id']} has no peers")
     dropped = ", ".join(f"{queue} {count}" for queue, count in found["dropped"].items())
     console.print(f"messages of {found['node_id']} since its start: {found['messages']}; dropped by queue: {dropped}")
@@ -124,8 +128,7 @@ def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
     elif not unresolved and (missing or not status.in_sync):
         listed = f"none of the {len(missing)} listed peers" if missing else "no peer is listed, and none"
         yield Finding(f"{listed} is connected", "start the other nodes, and see that the network lets them through")
-    if status.progress is not None and status.progress.state == CLOCKS_DIFFER:
-        yield Finding(status.progress.message, "synchronize the clocks of all nodes (NTP)")
+    yield from _check_clocks(status)
     for peer in peers:
         for ban in peer["bans"]:
             yield Finding(
@@ -139,6 +142,14 @@ def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding("no peer takes part in lookups, so only listed peers are found", "update the other nodes")
 
 
+def _check_clocks(status: NodeStatus) -> list[Finding]:
+    causes = [skew.describe_at(status.node_id) for skew in status.clock_skews]
+    # The clock of a 0.1.0 node is not measured, and shows only in the blocks that it proposes.
+    if not causes and status.progress is not None and status.progress.state == CLOCKS_DIFFER:
+        causes.append(status.progress.message)
+    return [Finding(cause, clock_skew.REMEDY) for cause in causes]
+
+
 async def _client(node: str | None, gateway: str, *, seconds: float = ANSWER_SECONDS) -> GatewayClient:
     # A node knows its peers at once, and who looks for what is wrong must not wait as well.
     url = gateway if node is None else await node_url(node)
@@ -147,6 +158,10 @@ async def _client(node: str | None, gateway: str, *, seconds: float = ANSWER_SEC
 
 def _name(peer: Mapping[str, Any]) -> str:
     return str(peer["node_id"] or peer["peer_id"])
+
+
+def _format_clock(offset_ms: int | None) -> str | None:
+    return None if offset_ms is None else f"{offset_ms / 1000:+z.1f} s"
 
 
 def _ban(ban: Mapping[str, Any]) -> str:

@@ -119,6 +119,8 @@ class GatewayRole:
     stopping: asyncio.Event
     only_observes: bool = False
     actions_per_agent: Callable[[], int] = lambda: 0
+    check_timestamp: Callable[[int], AgentWorldError | None] = lambda _timestamp_ms: None
+    """Returns the refusal for a timestamp that this node's clock allows, but the clocks of the validators do not."""
 
     def __post_init__(self) -> None:
         self._topic = topic(self.ledger.genesis.world_id, "action")
@@ -172,6 +174,7 @@ class GatewayRole:
                 continue
             try:
                 verdict = verdicts[id(action)] if id(action) in verdicts else refusal or _dropped()
+                verdict = verdict or self.check_timestamp(action.timestamp_ms)
                 if verdict is None and source and action.actor_id not in no_room:
                     self._count(action, no_room)
                 waiting = self._take(

@@ -33,7 +33,7 @@ from agentworld_node.lease import handover
 from agentworld_node.network import lookup
 from agentworld_node.network.port import PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
-from agentworld_node.sync import blocks, content, history, joining
+from agentworld_node.sync import blocks, clocks, content, history, joining
 from agentworld_node.sync.signed_set import SharedEvidence
 
 
@@ -57,6 +57,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         lookup.GET_VALUES,
         lookup.PUT_VALUE,
         board.FOUNDING,
+        clocks.GET_TIME,
     ]
     assert used == [
         "/aw/rr/1.0.0/get_blocks",
@@ -77,6 +78,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         "/aw/rr/1.0.0/get_values",
         "/aw/rr/1.0.0/put_value",
         "/aw/rr/1.0.0/founding",
+        "/aw/rr/1.0.0/get_time",
     ]
 
 

@@ -1,0 +1,134 @@
+"""A node measures the clocks of the validators, reports the wrong one, and refuses actions that they would drop."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.clock import unix_ms
+from agentworld_client.clock_skew import find_skews
+from agentworld_client.status import NodeStatus
+from agentworld_client.submit import Agent
+from agentworld_core.errors import NotAvailable
+from agentworld_node.cli.network import findings
+from agentworld_node.sync import clocks
+from tests.unit.node.material import PARAMETERS, Material, signer
+from tests.unit.node.running import MemoryWorld, eventually, memory_world
+
+TEN_MINUTES_MS = 600_000
+OTHERS = ("v1", "v2", "v3")
+
+
+@pytest.mark.parametrize(
+    ("offsets_s", "expected"),
+    [
+        ({}, []),
+        ({"b": 29, "c": -29}, []),
+        ({"b": -600, "c": -601, "d": -599}, ["the clock of a is 10 minutes ahead of b, c, d"]),
+        ({"b": 7200, "c": 7200, "d": 7200}, ["the clock of a is 2 hours behind b, c, d"]),
+        ({"b": 0, "c": 0, "d": 600}, ["the clock of d is 10 minutes ahead of a, b, c"]),
+        ({"b": 0, "c": 0, "d": -44}, ["the clock of d is 45 seconds behind a, b, c"]),
+        ({"b": -600, "c": -600, "d": -(10**9)}, ["the clock of a is 10 minutes ahead of b, c, d"]),
+        ({"b": 600}, ["the clock of a is 10 minutes behind b"]),
+    ],
+)
+def test_the_clock_that_differs_from_the_majority_is_named(offsets_s: dict[str, int], expected: list[str]) -> None:
+    skews = find_skews("a", {name: 1000 * seconds for name, seconds in offsets_s.items()})
+    assert [skew.describe() for skew in skews] == expected
+
+
+async def create_material(folder: Path, validators: tuple[str, ...]) -> Material:
+    """Create a world whose genesis is an hour old, because validators accept any timestamp near the last block's."""
+    material = Material(folder, validators=validators, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
+    await asyncio.sleep(3600)
+    return material
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
+    async with memory_world(await create_material(tmp_path, ("v0", *OTHERS))) as running:
+        await eventually(lambda: len(running.nodes["v0"].node.clocks.offsets_ms()) == len(OTHERS))
+        yield running
+
+
+async def report_offset(world: MemoryWorld, names: tuple[str, ...], offset_ms: int) -> None:
+    """Let validators report a shifted time, and wait until v0 has measured it."""
+
+    async def answer(_peer_id: str, _question: bytes) -> bytes:
+        return (unix_ms() + offset_ms).to_bytes(8, "big", signed=True)
+
+    for name in names:
+        world.nodes[name].network.serve(clocks.GET_TIME, answer)
+    await asyncio.sleep(clocks.MEASURE_INTERVAL_MS / 1000 + 2 * clocks.POLL_SECONDS)
+
+
+async def diagnose(world: MemoryWorld) -> list[str]:
+    async with world.nodes["v0"].client() as client:
+        status, peers = NodeStatus.from_json(await client.status()), await client.peers()
+    return [finding.cause for finding in findings(status, peers)]
+
+
+async def register(world: MemoryWorld, name: str, *, offset_ms: int = 0) -> str:
+    """Submit a registration to v0, and return its status or the message of its refusal."""
+    node = world.nodes["v0"]
+    agent = Agent(
+        signer(name),
+        world_id=node.node.config.world_id,
+        actor_id=name,
+        clock=lambda: (unix_ms() + offset_ms) * 10**6,
+    )
+    async with node.client() as client:
+        (receipt,) = await client.submit([agent.act("agent.register", {"position": [0, 0]})], wait=True)
+    return str(receipt["error"]["message"] if "error" in receipt else receipt["status"])
+
+
+@pytest.mark.slow
+async def test_a_node_that_is_ahead_says_so_and_refuses_actions_until_its_clock_is_set(
+    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await report_offset(world, OTHERS, -TEN_MINUTES_MS)
+    expected = "the clock of this node (v0) is 10 minutes ahead of v1, v2, v3"
+    assert await diagnose(world) == [expected]
+    assert expected in await register(world, "ada")
+    assert await register(world, "bo", offset_ms=-TEN_MINUTES_MS) == "committed", "this client has the right time"
+    monkeypatch.setattr(clocks, "unix_ms", lambda: unix_ms() - TEN_MINUTES_MS)
+    assert await diagnose(world) == []
+
+
+@pytest.mark.slow
+async def test_a_node_that_is_behind_says_so_and_takes_actions(world: MemoryWorld) -> None:
+    await report_offset(world, OTHERS, TEN_MINUTES_MS)
+    assert await diagnose(world) == ["the clock of this node (v0) is 10 minutes behind v1, v2, v3"]
+    assert await register(world, "ada") == "committed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("validators", [("v0", "v1"), ("v0", *OTHERS)])
+async def test_one_lying_peer_does_not_close_the_gateway(tmp_path: Path, validators: tuple[str, ...]) -> None:
+    async with memory_world(await create_material(tmp_path, validators)) as world:
+        await report_offset(world, ("v1",), -(2**62))
+        (cause,) = await diagnose(world)
+        assert "v1" in cause
+        assert await register(world, "ada") == "committed"
+
+
+@pytest.mark.slow
+async def test_the_offset_of_a_peer_that_does_not_tell_its_time_is_unknown(world: MemoryWorld) -> None:
+    async def refuse(_peer_id: str, _question: bytes) -> bytes:
+        raise NotAvailable("version 0.1.0 does not serve this request")
+
+    async def answer_nonsense(_peer_id: str, _question: bytes) -> bytes:
+        return b"noon"
+
+    world.nodes["v1"].network.serve(clocks.GET_TIME, refuse)
+    world.nodes["v2"].network.serve(clocks.GET_TIME, answer_nonsense)
+    await asyncio.sleep(clocks.MAX_AGE_MS / 1000)
+    async with world.nodes["v0"].client() as client:
+        status = NodeStatus.from_json(await client.status())
+    assert [member.clock_offset_ms is None for member in status.members] == [True, True, False]
+    assert await diagnose(world) == []
+    assert await register(world, "ada") == "committed"
