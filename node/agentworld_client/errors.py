@@ -166,7 +166,12 @@ def nonsense(path: str, reason: str) -> GatewayError:
 
 def without_credentials(url: str) -> str:
     """Returns a URL as messages show it, which get into logs."""
-    return re.sub("/invite/[^/]+", "/invite/…", re.sub("//[^/?#]*@", "//", url, count=1))
+    return re.sub("/invite/[^/,]+", "/invite/…", re.sub("//[^/?#]*@", "//", url))
+
+
+def redact_urls(text: str) -> str:
+    """Remove passwords and the secrets of links from every URL in a text."""
+    return re.sub(r"""[^\s'"]+""", lambda word: without_credentials(word[0]) if ":" in word[0] else word[0], text)
 
 
 def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) -> GatewayError:
@@ -200,6 +205,15 @@ def refusal(url: str, body: bytes, status: int, headers: Mapping[str, str] = _NO
     return GatewayError(document, status=status)
 
 
+def _tls_remedy(url: str, error: Exception) -> str:
+    if isinstance(error, aiohttp.ClientConnectorCertificateError | ssl.SSLCertVerificationError):
+        return (
+            "its certificate is not trusted; for a shared world use the whole link that you received, "
+            "and for a private CA set SSL_CERT_FILE"
+        )
+    return "its certificate is not that of the link; ask for a new one" if "/invite/" in url else _NO_TLS
+
+
 def unreachable(url: str, error: Exception) -> GatewayUnreachable:
     """Returns the error of a request that got no answer."""
     url = without_credentials(url)
@@ -211,8 +225,7 @@ def unreachable(url: str, error: Exception) -> GatewayUnreachable:
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return GatewayUnreachable(f"no answer from {url}: there is no host of this name", remedy=check)
     if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError | aiohttp.ServerFingerprintMismatch):
-        remedy = "its certificate is not that of the link; ask for a new one" if "/invite/" in url else _NO_TLS
-        return GatewayUnreachable(f"no secure connection to {url}", remedy=remedy)
+        return GatewayUnreachable(f"no secure connection to {url}", remedy=_tls_remedy(url, error))
     if isinstance(error, aiohttp.ClientConnectorError):
         if isinstance(error.os_error, ConnectionRefusedError):
             remedy = "start the world with `agentworld up`, or give the address of a gateway that runs"

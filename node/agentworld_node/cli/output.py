@@ -72,11 +72,18 @@ def _aligned(rows: Sequence[Sequence[Text]]) -> Text:
 
 
 def print_error(error: AgentWorldError, output: Output) -> None:
-    """Prints an error on standard error: one sentence, or its JSON document."""
+    """Print an error on standard error as one sentence or as JSON, without the secrets that URLs may contain."""
+    from agentworld_client.errors import redact_urls
+
     if output == Output.json:  # or that of a command with forms of its own
-        sys.stderr.write(json.dumps({"error": error.as_dict()}, separators=(",", ":")) + "\n")
+        document = {
+            name: redact_urls(part) if isinstance(part, str) else part for name, part in error.as_dict().items()
+        }
+        sys.stderr.write(json.dumps({"error": document}, separators=(",", ":")) + "\n")
     else:
-        errors.print(Text.assemble(("error", "bold red"), " ", (f"({error.code})", "dim"), f" {error}"))
+        errors.print(
+            Text.assemble(("error", "bold red"), " ", (f"({error.code})", "dim"), f" {redact_urls(str(error))}")
+        )
 
 
 def value_text(value: Any, *, limit: int | None = 400) -> str:

@@ -1,0 +1,39 @@
+"""Error messages get into logs and bug reports, so they never show the secret of a link or a password."""
+
+from __future__ import annotations
+
+import pytest
+from typer.testing import CliRunner
+
+from agentworld_client.errors import without_credentials
+from agentworld_core.errors import InvalidField
+from agentworld_node.cli.app import app
+from agentworld_node.cli.output import Output, print_error
+
+LINK = "https://127.0.0.1:1/invite/SECRET.fingerprint"
+WITH_PASSWORD = "http://ada:SECRET@127.0.0.1:1"
+
+
+@pytest.mark.parametrize("output", ["table", "json"])
+@pytest.mark.parametrize("address", [LINK, WITH_PASSWORD])
+def test_a_command_for_local_worlds_hides_the_secret_of_another_address(address, output, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    result = CliRunner().invoke(app, ["time", "pause", "-g", address, "-o", output])
+    assert "127.0.0.1:1" in result.stderr
+    assert "SECRET" not in result.stderr
+
+
+@pytest.mark.parametrize("output", list(Output))
+def test_every_part_of_an_error_is_redacted_and_the_rest_stays(output, capsys) -> None:
+    print_error(
+        InvalidField(f"{LINK} is old", field="WORLD", value=LINK, remedy=f"try '{WITH_PASSWORD}' ~/invite/ada.card"),
+        output,
+    )
+    printed = capsys.readouterr().err
+    assert "SECRET" not in printed
+    assert all(text in printed for text in (" is old", "try 'http://127.0.0.1:1' ~/invite/ada.card"))
+
+
+def test_every_address_of_a_list_is_redacted() -> None:
+    shown = without_credentials(f"{WITH_PASSWORD},{LINK},{WITH_PASSWORD}")
+    assert shown == "http://127.0.0.1:1,https://127.0.0.1:1/invite/…,http://127.0.0.1:1"
