@@ -199,6 +199,8 @@ async def test_the_keys_of_dev_hold_time_and_a_save_counts_in_a_pause(tmp_path: 
         await says('inn.asks {"fee": 2}', after=b"s")
         await says("it will run 2 times as fast", after=b"+")
         await says("the world runs 2 times as fast", after=b" ")
+        # After Ctrl-Z and fg, the terminal has the shell's settings again.
+        termios.tcsetattr(its, termios.TCSANOW, usual)
         await says("the world runs at its usual speed", after=b"-")
         screen.clear()
         await says("the world is paused", after=b" ")

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import sys
-import termios
-import tty
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import typer
 
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command, typed
+from agentworld_node.cli.keyboard import single_keys
 from agentworld_node.cli.local import folder_behind
 from agentworld_node.cli.output import Output, console, print_error
 from agentworld_node.local.control import ControlClient
@@ -22,7 +19,6 @@ from agentworld_node.local.holding import SPEEDS
 from agentworld_node.local.record import running_supervisor
 
 KEYS = "keys: space pauses and goes on, s makes one step, + is faster, - is slower"
-TYPED_AHEAD = 4
 
 
 @command(app, "time")
@@ -66,14 +62,13 @@ def _in_words(now: Mapping[str, Any]) -> str:
 
 
 async def follow_keys(gateway: str, *, stays: bool) -> None:
-    """Holds time as the keys of the terminal say, for ever; does nothing where there is none, or in the background.
+    """Control time with the keys of the terminal until cancelled. Without a terminal, do nothing.
 
     Of a world that ``stays`` when this ends, it says that it was left paused.
     """
-    pressed = asyncio.Queue[bytes](TYPED_AHEAD)
-    if not (sys.stdin and sys.stdin.isatty() and _is_in_front(sys.stdin.fileno())):
+    if not (sys.stdin and sys.stdin.isatty()):
         await asyncio.Future()
-    with _single_keys(sys.stdin.fileno(), pressed):
+    async with single_keys(sys.stdin.fileno()) as pressed:
         console.print(KEYS, style="dim")
         now: dict[str, Any] = {}
         try:
@@ -98,33 +93,3 @@ def _wish_of(key: bytes, now: Mapping[str, Any]) -> dict[str, Any] | None:
         b"-": {"speed": SPEEDS[max(place - 1, 0)]},
     }
     return wishes.get(key)
-
-
-def _is_in_front(terminal: int) -> bool:
-    """False for a job in the background, which the system would stop when it touches the terminal."""
-    try:
-        return os.tcgetpgrp(terminal) == os.getpgrp()
-    except OSError:  # it is not the terminal of this process
-        return False
-
-
-@contextlib.contextmanager
-def _single_keys(terminal: int, pressed: asyncio.Queue[bytes]) -> Iterator[None]:
-    """Puts each key into the queue as it is pressed, without showing it; Ctrl-C stays what it is."""
-    loop, before = asyncio.get_running_loop(), termios.tcgetattr(terminal)
-
-    def take() -> None:
-        key = os.read(terminal, 1) if _is_in_front(terminal) else b""
-        if not key:  # the terminal has gone, or is the shell's again
-            loop.remove_reader(terminal)
-        elif not pressed.full():  # of a key that is held down
-            pressed.put_nowait(key)
-
-    tty.setcbreak(terminal)
-    loop.add_reader(terminal, take)
-    try:
-        yield
-    finally:
-        loop.remove_reader(terminal)
-        if _is_in_front(terminal):
-            termios.tcsetattr(terminal, termios.TCSAFLUSH, before)

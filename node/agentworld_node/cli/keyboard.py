@@ -1,0 +1,57 @@
+"""Single key presses from a terminal that the shell may take back at any time (Ctrl-Z, ``bg``, ``fg``)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import termios
+import tty
+from collections.abc import AsyncIterator
+from typing import Any
+
+_TYPED_AHEAD = 4
+# A shell sends no signal when it brings a running job to the foreground, so the terminal has to be polled.
+_POLL_SECONDS = 0.25
+
+
+@contextlib.asynccontextmanager
+async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
+    """Wait until the process is in the foreground, then queue each key without echo. Ctrl-C keeps working."""
+    loop, pressed = asyncio.get_running_loop(), asyncio.Queue[bytes](_TYPED_AHEAD)
+    while not _is_in_foreground(terminal):  # noqa: ASYNC110 - no event reports the change
+        await asyncio.sleep(_POLL_SECONDS)
+    settings: list[Any] = termios.tcgetattr(terminal)
+
+    def read_key() -> None:
+        key = os.read(terminal, 1) if _is_in_foreground(terminal) else b""
+        if not key:  # The terminal is closed, or belongs to the shell again.
+            loop.remove_reader(terminal)
+        elif not pressed.full():  # A key that is held down must not pile up.
+            pressed.put_nowait(key)
+
+    def take_terminal() -> None:
+        nonlocal poll
+        if _is_in_foreground(terminal):
+            if termios.tcgetattr(terminal)[tty.LFLAG] & termios.ICANON:
+                tty.setcbreak(terminal, termios.TCSANOW)
+            loop.add_reader(terminal, read_key)
+        poll = loop.call_later(_POLL_SECONDS, take_terminal)
+
+    tty.setcbreak(terminal)
+    poll = loop.call_later(0, take_terminal)
+    try:
+        yield pressed
+    finally:
+        poll.cancel()
+        loop.remove_reader(terminal)
+        if _is_in_foreground(terminal):
+            termios.tcsetattr(terminal, termios.TCSAFLUSH, settings)
+
+
+def _is_in_foreground(terminal: int) -> bool:
+    """Return False for a background job, which the system would stop if it used the terminal."""
+    try:
+        return os.tcgetpgrp(terminal) == os.getpgrp()
+    except OSError:  # The terminal is not the controlling terminal of this process.
+        return False
