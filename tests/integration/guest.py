@@ -73,6 +73,9 @@ async def visit(folder: Path, links: dict[str, str]) -> None:
         await seen.open(links["look"])
         await seen.shows("#events li", "hello from afar")
         assert await seen.run("document.querySelector('#act').hidden")
+        await seen.click("#events button", "hello from afar")
+        await seen.shows("#details .command", "--gateway LINK")
+        await seen.shows("#details", "Replace LINK with the link that you received")
 
 
 def main(folder: Path) -> None:

@@ -72,16 +72,21 @@ async def test_a_person_acts_by_a_form_with_fields(tmp_path: Path, browser: type
         await sent("harbour.sail", "in block 3")
         await sent("harbour.sail", "in block 4", to="south", name="", slow="true", depth="-9", more="7")
         await sent("harbour.look", "in block 5", json='{"far": 1}')
-        await sent("", "harbour answers pier.walk", other="pier.walk")
+        await sent("", "harbour answers pier.walk", other="pier.walk ")
         await sent("agent.move", "in block 7", to="8")
         await seen.shows("#agents li", "8, 4")
         key = tmp_path / "world/keys/aurora-governance/g1.pem"
         purse = str(ROOT / "examples/modules/typescript/purse.wasm")
+        await seen.put("#kind", "harbour.sail")
+        await seen.put("[name=name]", "Ber")
+        await seen.run("document.querySelector('[name=name]').focus()")
         steps = (("shadow", "1"), ("approve", "1", "--agent", "second"), ("apply", "1"))
         for words in (("module", "publish", purse), *(("proposal", *step) for step in steps)):
             await asyncio.to_thread(run, *AGENTWORLD, *words, "--key", str(key), "-g", gateway)
         has_it = "document.querySelector('#kind').textContent.includes('purse.pay')"
         await until(lambda: seen.run(has_it), "the form has the new action")
+        being_typed = "`${kind.value} ${document.activeElement.name} ${document.activeElement.value}`"
+        assert await seen.run(being_typed) == "harbour.sail name Ber", "new rules keep the fields that are unchanged"
         await sent("purse.pay", "there is nobody else of this name", to="eve", amount="1")
         assert not seen.problems
         said = await asyncio.to_thread(run, *AGENTWORLD, "events", "action.taken", "-o", "json", "-g", gateway)

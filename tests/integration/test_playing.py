@@ -36,11 +36,15 @@ async def test_several_people_of_one_browser_write_to_each_other_and_one_leaves(
         gateway = (await local.up()).gateway
         await seen.open(gateway)
         await seen.click("#act", "Join")
-        await join(seen, "Ivy", icon="🦊", color="teal")
+        await seen.shows("#details", "Safari deletes it after seven days without a visit")
+        await seen.run("navigator.storage.persist = async () => (window.isPersisted = true), true")
+        await join(seen, "Ivy ", icon="🦊", color="teal")  # as the keyboard of a phone types it
+        await seen.shows("#details-title", "ivy")
+        assert await seen.run("`${who.value} ${window.isPersisted}`") == "ivy true"
         await seen.click("#details button", "Add a person")
         await join(seen, "timo")
         await seen.shows("#details-title", "timo")
-        await seen.put("#details [name=to]", "ivy")
+        await seen.put("#details [name=to]", "Ivy ")
         await seen.put("#details [name=body]", "is it you?")
         await seen.click("#details button", "Sign and send")
         await seen.shows("#act", "Act as timo · 1 new")

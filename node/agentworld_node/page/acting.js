@@ -52,7 +52,10 @@ export class Myself extends Agent {
 
   /** Finds who is in this world with a key that is kept: so one is oneself in a fork. False when overtaken. */
   async find() {
-    view.mayAct &&= (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May") !== "look";
+    if (view.mayAct) {
+      const role = (await fetch(location.pathname, { method: "HEAD" })).headers.get("Agentworld-May");
+      Object.assign(view, { isGuest: role !== null, mayAct: role !== "look" });
+    }
     this.trims = ((await entryOf("rules"))?.value.number ?? 0) < MAIL_MAKES_ROOM;
     const mine = ++this.#asked;
     const kept = view.mayAct ? this.kept.toSorted((a, b) => b.used - a.used) : [];
@@ -87,7 +90,10 @@ export class Myself extends Agent {
     await this.find();
     const taken = this.people.filter((one) => given.some(({ key }) => key === one.key));
     this.isKept = (await Promise.all(taken.map((one) => this.keep(one)))).every(Boolean);
-    if (taken.length) this.be(taken[0]);
+    if (taken.length) {
+      this.be(taken[0]);
+      navigator.storage?.persist?.().catch(() => {}); // The browser may refuse; the form says to save the key.
+    }
     return taken.length > 0;
   }
 
@@ -210,17 +216,20 @@ const choice = (name, none, all) => el("select", { name }, new Option(none, ""),
 export function joinForms(me, position, joined) {
   const guest = `guest-${100 + crypto.getRandomValues(new Uint16Array(1))[0] % 900}`;
   const title = "small letters, digits and hyphens, at most 63";
-  const name = el("input", { value: guest, required: true, pattern: "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?", title });
-  name.oninput = () => (name.value = name.value.toLowerCase().replaceAll(" ", "-")); // phones begin with a capital
+  // The keyboard of a phone begins with a capital letter, and adds a space after a suggested word.
+  const pattern = "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?\\s*";
+  const name = el("input", { value: guest, required: true, pattern, title, autocapitalize: "none" });
+  name.oninput = () => (name.value = name.value.toLowerCase().trimStart().replace(/\s+(?=\S)/g, "-"));
   const [icon, color] = [choice("icon", "first letter", ICONS), choice("color", "any", COLOURS)];
   const copy = el("input", { type: "checkbox" });
   const file = el("input", { type: "file", accept: ".pem", multiple: true });
   file.onchange = () => (name.value = file.files[0]?.name.match(/^[a-z0-9-]+/)?.[0] ?? name.value);
   const looks = el("div", { className: "pair" }, labelled("Icon", icon), labelled("Colour", color));
-  const keep = el("label", { className: "check" }, copy, "Save my key as a file, too; else it is only in this browser");
-  const join = form([labelled("Name", name), looks, keep], "Join", async () => {
+  const keep = el("label", { className: "check" }, copy, "Save my key as a file, too");
+  const risk = "Otherwise the key is only in this browser. Safari deletes it after seven days without a visit.";
+  const join = form([labelled("Name", name), looks, keep, el("small", {}, risk)], "Join", async () => {
     const look = Object.fromEntries([icon, color].filter(({ value }) => value).map((one) => [one.name, one.value]));
-    joined(await me.join(name.value, position, { files: file.files, copy: copy.checked, look }));
+    joined(await me.join(name.value.trim(), position, { files: file.files, copy: copy.checked, look }));
   });
   const where = el("small", {}, "Choose them, then Join. Programs keep theirs in ~/.local/share/agentworld/.agents");
   join.append(el("h3", {}, "Somebody who is here already"), el("label", {}, "Files of keys", file, where));
@@ -245,6 +254,10 @@ function actionsOf({ actions, modules }) {
 }
 
 let lastKind = null;
+let shown = null; // the latest form to act with: {id, kind, other, inputs}
+
+/** Returns a name without the capital letter and the space that the keyboard of a phone adds. */
+const tidied = (name) => name.trim().toLowerCase();
 
 /** Returns of the actions of a world's own rules one that a newcomer can take, as far as the page can tell. */
 function firstOf(own, taken) {
@@ -266,24 +279,33 @@ export function actForm(me, description, to, taken) {
   options.sort((a, b) => isUsual(a) - isUsual(b));
   const kind = el("select", { id: "kind", ariaLabel: "Action" }, ...options.map((one) => new Option(one)));
   kind.append(new Option("other …", ""));
-  const other = el("input", { id: "other-kind", required: true });
+  // When the rules change while somebody is typing, the new form takes over the unchanged inputs of the old one.
+  const before = shown?.id === me.id && shown.kind.isConnected ? shown : null;
+  const other = before?.other ?? el("input", { id: "other-kind", required: true, autocapitalize: "none" });
+  const mine = (shown = { id: me.id, kind, other, inputs: new Map() });
   const box = el("div", { className: "fields" });
   let payload;
   const fill = () => {
     const schema = schemas.get(kind.value) ?? {};
     let inputs;
-    [inputs, payload] = payloadInputs(schema, known[kind.value]);
+    [inputs, payload] = payloadInputs(schema, known[kind.value], mine.inputs);
     box.replaceChildren(kind.value ? el("p", {}, schema.description ?? "") : labelled("Kind", other), ...inputs);
   };
   kind.value = options.includes(lastKind) ? lastKind : firstOf(options.filter((one) => !isUsual(one)), taken);
+  if (before && [...options, ""].includes(before.kind.value))
+    [kind.value, mine.inputs] = [before.kind.value, before.inputs];
   kind.oninput = () => {
     lastKind = kind.value;
+    mine.inputs = new Map();
     fill();
     kind.form.querySelector("[role=status]").textContent = "";
   };
   fill();
   return form([kind, box], "Sign and send", async () => {
-    const { height, results = {} } = await me.act(kind.value || other.value, payload());
+    const values = payload();
+    for (const field of isUsual(kind.value) ? ["to", "object_id"] : [])
+      if (typeof values[field] === "string") values[field] = tidied(values[field]);
+    const { height, results = {} } = await me.act(kind.value || other.value.trim(), values);
     const answers = Object.entries(results).map(([module, answer]) => ` ${module} answers ${words(answer)}.`);
     return `Taken, in block ${height}.${answers.join("")}`;
   });

@@ -42,7 +42,8 @@ export async function connect() {
     const said = await description(); // not older than the scene, which tells when it is out of date
     if (mine !== attempt) return;
     const codes = (one) => Object.values(one?.modules ?? {}).map((module) => module.wasm_hash).join();
-    if (view.chosen.acting && codes(said) !== codes(view.described)) forgetDetails(); // the form is that of other rules
+    const showsActions = view.chosen.acting && view.me.id && !view.chosen.joining;
+    if (showsActions && codes(said) !== codes(view.described)) forgetDetails(); // the form is that of other rules
     view.described = said;
     view.live = read;
     recall(view.live);

@@ -42,17 +42,23 @@ function input(name, schema, value, isNeeded) {
 const isPair = ({ type, items, minItems, maxItems }) =>
   type === "array" && items?.type === "integer" && minItems === 2 && maxItems === 2;
 
-/** Returns the elements for a payload, and what reads it. They begin with the defaults, or else with the example. */
-export function payloadInputs({ properties, required = [] }, example = {}) {
+/**
+ * Returns the elements for a payload, and a function that reads it. They begin with the defaults, or else with the
+ * example. `inputs` remembers the inputs, so that a later call reuses the input of each field that is unchanged.
+ */
+export function payloadInputs({ properties, required = [] }, example = {}, inputs = new Map()) {
+  const reused = (key, create) => inputs.get(key) ?? inputs.set(key, create()).get(key);
   if (!properties) {
-    const made = el("textarea", { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) });
+    const settings = { rows: 3, spellcheck: false, ariaLabel: "Payload, as JSON", value: toJson(example) };
+    const made = reused("", () => el("textarea", settings));
     const box = el("details", { open: made.value !== "{}" }, el("summary", {}, made.ariaLabel), made);
     return [[box], () => read("The payload", made.value)];
   }
   const fields = Object.entries(properties).map(([name, schema]) => {
     const isNeeded = required.includes(name);
     const value = isNeeded && Object.hasOwn(example, name) ? example[name] : schema.default;
-    const [made, given] = input(name, schema, value, isNeeded);
+    const key = toJson([name, isNeeded, { ...schema, description: null }]);
+    const [made, given] = reused(key, () => input(name, schema, value, isNeeded));
     const limits = made.tagName === "INPUT" && (meaning(schema) || "text, or JSON");
     const hint = [schema.description, limits, !isNeeded && "optional"].filter(Boolean).join(" · ");
     return { name, given, label: el("label", {}, name, made, el("small", {}, hint)) };

@@ -34,7 +34,9 @@ export function showActing(choose) {
   who.onchange = () => again(me.be(me.people.find(({ id }) => id === who.value)));
   const people = el("div", { className: "who pair" }, who, add, leaving);
   const about = el("p", { className: "soft" }, "Tap or click on the map to walk, or use the arrow keys there.");
+  const focused = document.activeElement;
   show(me.id, people, mail, actForm(me, described, someone, taken.map(({ payload }) => payload)), about);
+  if (focused?.isConnected) focused.focus({ preventScroll: true }); // an input that was moved into the new form
   readMail(me.person);
 }
 

@@ -11,6 +11,7 @@ export const view = {
   chosen: {}, // {agent}, {module}, {object}, {entry}, {row}, {line}, {block: true} or {acting: true}
   me: null,
   mayAct: true,
+  isGuest: false, // the page was opened with a link of `agentworld share`
   described: null, // what can be done now
   validators: [],
   buckets: [], // what happened in each span of the slider
