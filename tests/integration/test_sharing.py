@@ -194,3 +194,25 @@ async def test_behind_the_proxy_of_the_manual_visitors_need_a_link_too(tmp_path:
         finally:
             caddy.kill()
             await caddy.wait()
+
+
+async def test_the_printed_certificate_is_valid_for_the_current_address(tmp_path: Path) -> None:
+    async with LocalWorld(tmp_path, world(1)) as local:
+        await local.up()
+        print_certificate = ("share", "--data", str(local.data), "--certificate")
+        assert "the world is not shared" in (await run_cli(*print_certificate)).stderr
+        await share(local)
+        link = (await share(local, "--at", "127.0.0.3"))["look"]
+        certificate = (await run_cli(*print_certificate)).stdout
+        assert "PRIVATE" not in certificate
+        async with (
+            aiohttp.ClientSession() as session,
+            session.get(f"{link}/v1/status", ssl=ssl.create_default_context(cadata=certificate)) as response,
+        ):
+            assert response.status == 200
+        async with GatewayClient(str(URL(link).origin()), patience=0) as client:
+            with pytest.raises(GatewayUnreachable, match=r"certificate is not trusted.*the whole link"):
+                await client.status()
+        await local.down()
+        await run_cli("reset", "--yes", "--data", str(local.data))
+        assert not list(local.data.glob("share.*"))

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.live import Live
@@ -17,6 +18,7 @@ from rich.text import Text
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.output import console, print_json, print_pairs, rows_text
 from agentworld_node.files import read_peers
+from agentworld_node.local import interfaces
 from agentworld_node.local.state import ANSWERING, WorldState, differences
 from agentworld_node.logs import local_time
 
@@ -185,6 +187,19 @@ def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
             console.print(line, style="bright_white on black", no_wrap=True)
     if code and "fingerprint" in links:
         console.print("Browsers warn once: the world has made its certificate itself. It has the SHA-256 above.")
+        _print_addresses(urlsplit(links["play"]).hostname)
+
+
+def _print_addresses(host: str | None) -> None:
+    """Name the interface of the links, and print the commands that share the world at the other addresses."""
+    found = interfaces.list_interfaces()
+    for interface in found:
+        if interface.address == host:
+            console.print(f"The links use {host}, the address of {interface}.")
+    if others := [interface for interface in found if interface.address != host]:
+        console.print("If your guests are in another network of this machine:")
+        for interface in others:
+            console.print(f"  agentworld share --at {interface.address}  # {interface}")
 
 
 def watching(state: WorldState) -> str:

@@ -12,7 +12,7 @@
     gateway.json                  the port of the clients
     settings.json                 what all nodes follow while they run
     time.json                     whether the world is paused, and how fast it runs
-    share.json, share.pem         the secrets of the links for guests, and the certificate
+    share.json, share*.pem        the secrets of the links for guests, and a certificate for each address
     secrets/                      what nodes need of Secrets, for the owner alone
     keys/<key>/                   a MembershipKey: g<n>.pem, and ring.json, what is known of the generations
     keys/identities/              a copy of each network identity
@@ -555,7 +555,7 @@ class WorldFolder:
 
 _DELETED = ".deleted"
 _MADE_HERE = re.compile(
-    r"keys|nodes|revocations|secrets|unsigned|\.(world\.json|links)\..+|\.?share\.(json|pem)(\.[0-9a-f]+)?"
+    r"keys|nodes|revocations|secrets|unsigned|\.(world\.json|links)\..+|\.?share\.(json|([\d.]+\.)?pem)(\.[0-9a-f]+)?"
     r"|\.?(genesis\.cbor|(next-)?directory\.cbor|renewal\.cbor|supervisor\.(json|log|out)"
     r"|(lease|reconcile|peers|settings|gateway|time)\.json)"
     r"(\.(unusable|[0-9a-f]+))?"

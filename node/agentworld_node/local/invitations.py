@@ -4,27 +4,22 @@ from __future__ import annotations
 
 import datetime
 import errno
-import fcntl
-import hashlib
-import ipaddress
 import json
 import re
 import secrets
 import socket
-import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
 from agentworld_client.files import write_whole
 from agentworld_client.system_errors import reason_of, system_refused
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.errors import InvalidField
 from agentworld_node.local.door import Door
+from agentworld_node.local.interfaces import default_address
 
 PORT = 8443
-_ADDRESS_OF_INTERFACE = 0x8915  # SIOCGIFADDR
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,7 +36,7 @@ class Invitations:
     """Opens and closes the door of a world, and keeps in its folder what makes the links the same each time."""
 
     def __init__(self, folder: Path, gateway: Callable[[], str]):
-        self._file, self._certificate, self._gateway = folder / "share.json", folder / "share.pem", gateway
+        self._folder, self._file, self._gateway = folder, folder / "share.json", gateway
         self._door: Door | None = None
         self._open: dict[str, str] = {}
         self.links: dict[str, str] = {}
@@ -90,7 +85,7 @@ class Invitations:
         if wish.at or wish.public:
             kept |= {"at": wish.at or f"127.0.0.1:{kept['port']}", "public": wish.public.rstrip("/")}
         host, _, port = kept["at"].partition(":")
-        kept |= {"host": own_address() if host == "auto" else host, "port": port or kept["port"]}
+        kept |= {"host": default_address() if host == "auto" else host, "port": port or kept["port"]}
         if (
             not re.fullmatch(r"[1-9]\d*(\.\d+){3}:[1-9]\d*", f"{kept['host']}:{kept['port']}")
             or int(kept["port"]) > 65535
@@ -100,9 +95,11 @@ class Invitations:
         return kept
 
     async def _begin(self, kept: dict[str, str], *, is_fixed: bool) -> None:
-        host = kept["host"]
+        from agentworld_node.local.share_certificate import server_context  # x509 is slow to import
+
+        host, now = kept["host"], datetime.datetime.now(datetime.UTC)
         try:
-            context, digest = (None, b"") if kept["public"] else _secured(self._certificate, host)
+            context, digest = (None, b"") if kept["public"] else server_context(self._folder, host, now)
             listening = socket.create_server((host, int(kept["port"])))
         except (OSError, ValueError) as error:
             if getattr(error, "errno", 0) == errno.EADDRINUSE and not is_fixed:
@@ -121,45 +118,3 @@ class Invitations:
         self.links = {name: f"{start}/invite/{secret}{end}" for name, secret in mine.items()}
         self.links |= {"fingerprint": digest.hex(":").upper()} if digest else {"to": f"http://{here}"}
         return None
-
-
-def own_address() -> str:
-    """Returns the address of this machine in the network of its default route, or else in any; nothing is sent."""
-    try:
-        routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
-    except OSError as error:
-        raise NotAvailable("this system does not tell its address", remedy="agentworld share --at ADDRESS") from error
-    for name, *_ in sorted(routes, key=lambda route: (route[7], int(route[6]))):  # by mask, then by metric
-        with socket.socket(type=socket.SOCK_DGRAM) as asking, suppress(OSError):  # it has no address
-            answer = fcntl.ioctl(asking, _ADDRESS_OF_INTERFACE, name.encode().ljust(40, b"\0"))
-            return socket.inet_ntoa(answer[20:24])
-    raise NotAvailable("this machine is in no network", remedy="connect it, or: agentworld share --at ADDRESS")
-
-
-def _secured(file: Path, host: str) -> tuple[ssl.SSLContext, bytes]:
-    """Returns the context of the world's certificate, which is made unless there is one, and its SHA-256."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    try:
-        context.load_cert_chain(file)
-    except (FileNotFoundError, ssl.SSLError):
-        write_whole(file, _new_certificate(host), mode=0o600)
-        context.load_cert_chain(file)
-    return context, hashlib.sha256(ssl.PEM_cert_to_DER_cert(file.read_text().partition("-----BEGIN P")[0])).digest()
-
-
-def _new_certificate(host: str) -> bytes:
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
-    key = ec.generate_private_key(ec.SECP256R1())  # browsers take no certificate of Ed25519
-    name, now = x509.Name.from_rfc4514_string("CN=agent-world"), datetime.datetime.now(datetime.UTC)
-    times = now - datetime.timedelta(days=1), now + datetime.timedelta(days=800)  # Apple takes 825 days at most
-    made = (
-        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *times)
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(host))]), critical=False)
-        .add_extension(x509.ExtendedKeyUsage([x509.oid.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    return made.public_bytes(Encoding.PEM) + key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -1,0 +1,84 @@
+"""The self-signed certificates of a shared world: one for each address at which the world has been shared.
+
+A link ends with the fingerprint of the certificate. Each address therefore keeps its certificate, so that the links for
+the home network work again when a laptop returns from the office.
+"""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import ssl
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from agentworld_client.files import write_whole
+from agentworld_core.errors import NotAvailable
+
+_VALIDITY = datetime.timedelta(days=800)  # Apple's systems accept at most 825 days.
+
+
+def server_context(folder: Path, host: str, now: datetime.datetime) -> tuple[ssl.SSLContext, bytes]:
+    """Return a TLS context for an address and the SHA-256 of its certificate.
+
+    The certificate is created if it is missing, damaged or expired.
+    """
+    file, context = _file_for(folder, host), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    certificate = _read(file)
+    if certificate is not None and now < certificate.not_valid_after_utc:
+        try:
+            context.load_cert_chain(file)
+        except ssl.SSLError:
+            pass  # The private key is damaged, so both are replaced below.
+        else:
+            return context, certificate.fingerprint(hashes.SHA256())
+    certificate = _create(file, host, now)
+    context.load_cert_chain(file)
+    return context, certificate.fingerprint(hashes.SHA256())
+
+
+def public_pem(folder: Path, host: str) -> str:
+    """Return the certificate for an address as PEM, without its private key."""
+    file = _file_for(folder, host)
+    if (certificate := _read(file)) is None:
+        remedy = "create it again: agentworld share --off, then agentworld share"
+        raise NotAvailable("is missing or damaged", field=str(file), remedy=remedy)
+    return certificate.public_bytes(Encoding.PEM).decode()
+
+
+def _file_for(folder: Path, host: str) -> Path:
+    first, own = folder / "share.pem", folder / f"share.{host}.pem"
+    if own.exists():
+        return own
+    if (certificate := _read(first)) is None:
+        return first
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return first if ipaddress.ip_address(host) in names.get_values_for_type(x509.IPAddress) else own
+
+
+def _read(file: Path) -> x509.Certificate | None:
+    try:
+        certificate = x509.load_pem_x509_certificate(file.read_bytes())
+        certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except (FileNotFoundError, ValueError, x509.ExtensionNotFound):
+        return None
+    return certificate
+
+
+def _create(file: Path, host: str, now: datetime.datetime) -> x509.Certificate:
+    key = ec.generate_private_key(ec.SECP256R1())  # Browsers do not accept Ed25519 certificates.
+    name = x509.Name.from_rfc4514_string("CN=agent-world")
+    validity = now - datetime.timedelta(days=1), now + _VALIDITY
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *validity)
+        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(host))]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([x509.oid.ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    private_key = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    write_whole(file, certificate.public_bytes(Encoding.PEM) + private_key, mode=0o600)
+    return certificate

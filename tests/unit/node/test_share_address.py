@@ -1,0 +1,59 @@
+"""The address and the certificate of a world that is shared with `agentworld share`."""
+
+from __future__ import annotations
+
+import datetime
+import socket
+import sys
+
+import pytest
+
+from agentworld_core.errors import NotAvailable
+from agentworld_node.cli.output import console
+from agentworld_node.cli.world_view import print_links
+from agentworld_node.local import interfaces
+from agentworld_node.local.interfaces import Interface, best_first
+from agentworld_node.local.share_certificate import server_context
+
+WIFI = Interface(name="wlp3s0", address="192.168.1.5")
+WIRED = Interface(name="eth0", address="192.168.1.6")
+VPN = Interface(name="office", address="10.8.0.2", is_point_to_point=True)
+DOCKER = Interface(name="docker0", address="172.17.0.1")
+NOW = datetime.datetime.now(datetime.UTC)
+
+
+@pytest.mark.parametrize(
+    ("default_routes", "expected"),
+    [
+        (["office", "wlp3s0"], [WIFI, WIRED, VPN, DOCKER]),
+        (["wlp3s0", "eth0"], [WIFI, WIRED, VPN, DOCKER]),
+        ([], [WIRED, WIFI, VPN, DOCKER]),
+    ],
+)
+def test_the_local_network_comes_before_a_vpn_and_a_bridge_for_containers(default_routes, expected) -> None:
+    assert best_first([DOCKER, VPN, WIRED, WIFI], default_routes) == expected
+
+
+def test_a_machine_without_a_network_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo"), (2, "no-such")])
+    with pytest.raises(NotAvailable, match="--at ADDRESS"):
+        interfaces.default_address()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="interfaces are listed only on Linux")
+def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interfaces, "list_interfaces", lambda: [WIFI, VPN])
+    with console.capture() as captured:
+        print_links({"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"})
+    assert "192.168.1.5, the address of wlp3s0" in captured.get()
+    assert "agentworld share --at 10.8.0.2  # office, a VPN" in captured.get()
+
+
+def test_each_address_keeps_its_certificate_until_it_expires(tmp_path) -> None:
+    def fingerprint(host: str, days_later: int = 0) -> bytes:
+        return server_context(tmp_path, host, NOW + datetime.timedelta(days=days_later))[1]
+
+    at_home, at_work = fingerprint("192.168.1.5"), fingerprint("10.0.0.7")
+    assert at_home != at_work
+    assert (fingerprint("192.168.1.5", 799), fingerprint("10.0.0.7", 799)) == (at_home, at_work)
+    assert fingerprint("192.168.1.5", 801) != at_home
