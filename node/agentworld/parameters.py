@@ -9,18 +9,21 @@ import ast
 import math
 from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from agentworld.values import alone
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.signatures import Signatures, parameters_in, refused
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 _WORDS = {float: "a number", bytes: "bytes", tuple: "a list", **{kind: says for kind, says, *_ in TYPES.values()}}
+_JSON_WORDS = {"true": "True", "false": "False", "null": "None"}
 
 
 class Typed(str):
-    """A value as it was typed on a command line: text for a parameter that is text, else written as in Python."""
+    """A value as it was typed on a command line. It is parsed only when the type of its parameter is known."""
 
     __slots__ = ()
 
@@ -45,6 +48,11 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
     """Returns the text of a script with other values, all lines where they were; raises InvalidField."""
     if not share({path: source}, values)[path]:
         return source
+    with alone:
+        return _replace_values(path, source, values)
+
+
+def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
     lines, tree = _parsed(path, source)
     given = Counter(node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store)
     for name, (old, annotation) in reversed(parameters_in(tree).items()):  # so that the places of the others stay
@@ -57,7 +65,10 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
         except (ValueError, TypeError):
             raise refused(path.name, old.lineno, f"{name} is computed", "write its value out, to set it") from None
         schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
-        new = repr(_checked(values[name], default, schema, f"{name} of {path.name}"))
+        value, field = values[name], f"{name} of {path.name}"
+        # JSON Schema for payloads has no floats, so only the annotation shows that RATE: float = 1 also takes 0.5.
+        takes_floats = annotation is not None and ast.unparse(annotation) == "float" and type(default) is int
+        new = repr(_checked(value, default, schema, field, takes_floats=takes_floats))
         if new != repr(default):  # else it is the same module
             first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
             lines[first : last + 1] = [
@@ -72,33 +83,41 @@ def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
     """Returns the lines of a script as its syntax tree counts them, and the tree."""
     text = source.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
     try:
-        return text.split(b"\n"), ast.parse(text.decode())
+        with alone:
+            return text.split(b"\n"), ast.parse(text.decode())
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         line, says = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
         raise refused(path.name, line, says, "correct the line") from None
 
 
-def _checked(value: Any, default: object, schema: Mapping[str, Any], field: str) -> object:
-    """Returns a value that fits the annotation of a parameter, or else is of the type of the one that it replaces."""
-    if isinstance(value, Typed):
-        value = str(value) if type(default) is str else _read(value)
-    value = _plain(value, field)
-    if (type(default), type(value)) in ((float, int), (list, tuple), (tuple, list)):
-        value = type(default)(value)  # type: ignore[call-arg]
-    if schema:
-        wanted = "" if fits(schema, value) else meaning(schema)
-    else:
-        wanted = "" if default is None or type(value) is type(default) else _WORDS.get(type(default), "left as it is")
-    if wanted:
-        raise InvalidField(f"must be {wanted}, not {repr(value)[:80]}", field=field)
-    return value
+def _checked(value: Any, default: object, schema: Mapping[str, Any], field: str, *, takes_floats: bool) -> object:
+    """Return a value that fits the annotation of a parameter, or else has the type of its default."""
+    readings = _find_readings(str(value), default, schema) if isinstance(value, Typed) else [value]
+    for reading in readings:
+        plain = _plain(reading, field)
+        if (type(default), type(plain)) in ((float, int), (list, tuple), (tuple, list)):
+            plain = type(default)(plain)  # type: ignore[call-arg]
+        if schema and fits(schema, plain):
+            return plain
+        if not schema and (default is None or type(plain) is type(default) or (takes_floats and type(plain) is float)):
+            return plain
+    expected = meaning(schema) if schema else _WORDS.get(float if takes_floats else type(default), "left as it is")
+    # Text with several readings is shown as it was typed, not as the result of one guess.
+    shown = str(value) if len(readings) > 1 else repr(_plain(readings[0], field))
+    raise InvalidField(f"must be {expected}, not {shown[:80]}", field=field)
 
 
-def _read(text: str) -> object:
-    try:
-        return ast.literal_eval({"true": "True", "false": "False", "null": "None"}.get(text, text))
-    except (SyntaxError, ValueError, TypeError, RecursionError, MemoryError):
-        return str(text)
+def _find_readings(text: str, default: object, schema: Mapping[str, Any]) -> list[object]:
+    """Return the values that command-line text can stand for, the preferred one first."""
+    if text in ("None", "null") and schema and fits(schema, None):
+        return [None]
+    literals: list[object] = []
+    with suppress(SyntaxError, ValueError, TypeError, RecursionError, MemoryError, InvalidField):
+        literals.append(_plain(ast.literal_eval(_JSON_WORDS.get(text, text)), ""))
+    readings = [text, *literals] if type(default) is str else [*literals, text]
+    with suppress(ValueError):
+        readings.append(int(text))  # leading zeros, as in 020, are a syntax error in Python
+    return readings
 
 
 def _plain(value: Any, field: str) -> Any:

@@ -118,8 +118,8 @@ class Signatures:
             said = ast.parse(said.value, mode="eval").body
         if isinstance(said, ast.Name) and said.id in self._named:
             return self._type(self._named[said.id])
-        if isinstance(said, ast.BinOp) and ast.unparse(said.right) == "None":
-            return _or_none(self._type(said.left))
+        if isinstance(said, ast.BinOp) and "None" in (ast.unparse(said.left), ast.unparse(said.right)):
+            return _or_none(self._type(said.left if ast.unparse(said.right) == "None" else said.right))
         name = ast.unparse(said).partition("[")[0].removeprefix("typing.")
         within = said.slice if isinstance(said, ast.Subscript) else None
         schema: dict[str, Any] = {}
@@ -130,7 +130,7 @@ class Signatures:
                 schema["type"] = _NAMES[name]
             case "Literal", [_, *_] as choices:
                 schema["enum"] = [self._value(one) for one in choices]
-            case "Optional", [inner]:
+            case ("Optional", [inner]) | ("Union", [inner, ast.Constant(None)] | [ast.Constant(None), inner]):
                 schema = _or_none(self._type(inner))
             case "list", [inner]:
                 schema = {"type": "array", "items": self._type(inner)}
