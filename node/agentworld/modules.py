@@ -75,9 +75,14 @@ def _read(path: Path) -> bytes:
         raise InvalidField(f"cannot be read: {error.strerror}", field="modules", value=path) from error
 
 
-@functools.cache
 def engine() -> Sandbox:
-    """Returns what runs modules; it keeps them compiled, also for the next program of this user."""
+    """Return the sandbox of this process. It caches compiled modules, also for the user's next program."""
+    with alone:  # functools.cache alone would let each of several threads create a sandbox
+        return _create_engine()
+
+
+@functools.cache
+def _create_engine() -> Sandbox:
     try:
         from agentworld_sandbox import WasmSandbox
     except ModuleNotFoundError as error:
@@ -92,4 +97,4 @@ def engine() -> Sandbox:
     return Shared(Path(cache) / "agentworld" / "native-modules" if os.path.isabs(cache) else None)
 
 
-atexit.register(engine.cache_clear)  # while there still is a wasmtime to close it
+atexit.register(_create_engine.cache_clear)  # while there still is a wasmtime to close it

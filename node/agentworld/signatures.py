@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from agentworld.values import alone
 from agentworld_core.world.modules.signatures import Signatures, rules_for_actions
 
 
@@ -21,7 +22,8 @@ def payload_of(function: Callable[..., Any]) -> dict[str, Any] | None:
     linecache.checkcache(code.co_filename)
     around = inspect.unwrap(function).__globals__
     source = around.get("__source__") or "".join(linecache.getlines(code.co_filename, around))  # see NativeScript
-    return _payloads(code.co_filename, source).get(code.co_firstlineno)
+    with alone:
+        return _payloads(code.co_filename, source).get(code.co_firstlineno)
 
 
 @functools.lru_cache(maxsize=64)

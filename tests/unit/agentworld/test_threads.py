@@ -1,0 +1,97 @@
+"""Worlds in several threads, as under batch_run, do not disturb each other or the rest of the program."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import sys
+import threading
+import types
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import agentworld
+from agentworld import modules
+from agentworld.native import NativeScript, running
+from agentworld.parameters import Typed
+from agentworld.testing import call
+from agentworld.values import alone
+from agentworld.world import World
+from agentworld_client.errors import ActionNotTaken
+
+INN = """from agentworld import on
+
+FEE: "int" = 1
+
+
+@on("inn.stay")
+def stay(state, action, nights: int):
+    return FEE // nights
+"""
+
+
+@pytest.fixture
+def inn(tmp_path, monkeypatch):
+    (tmp_path / "inn.py").write_text(INN)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(agentworld, "script", agentworld.Script())
+    yield tmp_path / "inn.py"
+    sys.modules.pop("inn", None)
+
+
+@pytest.mark.slow
+def test_python_source_is_parsed_by_one_thread_at_a_time(inn, monkeypatch):
+    """CPython 3.11 raises SystemError, rarely, when two threads are inside ast.parse."""
+    parse, locked = ast.parse, []
+
+    def record(*arguments, **options):
+        locked.append(alone._is_owned())
+        return parse(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ast, "parse", record)
+        world = World([inn], native=True, FEE=2).fork("dear", FEE=Typed("3"))
+        with pytest.raises(ActionNotTaken):
+            world.agent("ada").act("inn.stay", nights=0)
+        assert call(importlib.import_module("inn").stay, {}, {"nights": 1}, FEE=4).result == 4
+    assert set(locked) == {True}
+
+
+def test_native_rules_leave_the_imports_of_other_threads_alone(tmp_path, monkeypatch):
+    (tmp_path / "study.py").write_text("")
+    (tmp_path / "prices.py").write_text("import rates\n")
+    (tmp_path / "rates.py").write_text("")
+    probe = "import sys, prices\nsys.modules['study'].seen = [*sys.modules['study'].path], 'rates' in sys.modules\n"
+    (tmp_path / "rules.py").write_text(probe)
+    study = types.ModuleType("study")
+    study.path = sys.path
+    monkeypatch.setitem(sys.modules, "study", study)
+    NativeScript(tmp_path / "rules.py")
+    assert study.seen == (sys.path, True)
+    assert not {"prices", "rates", "rules"} & sys.modules.keys()
+
+
+@pytest.mark.slow
+def test_a_rule_can_be_tested_while_another_thread_runs_a_script(inn):
+    rule = importlib.import_module("inn").stay
+    with ThreadPoolExecutor(1) as pool:
+        with running(agentworld.Script()):
+            answer = pool.submit(call, rule, {}, {"nights": 1})
+            with pytest.raises(TimeoutError):
+                answer.result(timeout=0.1)
+        assert answer.result(timeout=300).result == 1
+
+
+def test_threads_share_one_sandbox(monkeypatch):
+    """The second thread must not start to create a sandbox while the first one is creating it."""
+    both_inside = threading.Barrier(2)
+
+    def create():
+        with pytest.raises(threading.BrokenBarrierError):
+            both_inside.wait(timeout=0.1)
+
+    monkeypatch.setattr(modules, "_create_engine", create)
+    with ThreadPoolExecutor(2) as pool:
+        for future in [pool.submit(modules.engine) for _ in range(2)]:
+            future.result()
