@@ -24,7 +24,7 @@ async def season(world: World, count: int, days: int) -> dict[str, int]:
 
 async def main(count: int = 100, days: int = 40) -> None:
     """Prints what there is after a while, and then with one tax and another."""
-    world = World([RULES])
+    world = World([RULES], strict=True)  # a rule that fails ends the experiment, also in the forks
     print("now:", await season(world, count, days // 2))
     for tax in (0, 10, 50):
         future = world.fork(f"tax-{tax}", TAX=tax)

@@ -6,15 +6,18 @@ import asyncio
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from agentworld_core.errors import AgentWorldError, WrongWorld
+from agentworld.failures import Reporter, find_failures
+from agentworld_core.errors import AgentWorldError, InvalidField, WrongWorld
 from agentworld_core.ledger.assembly import assemble_block
-from agentworld_core.ledger.genesis import chain_from_genesis
+from agentworld_core.ledger.genesis import chain_from_genesis, genesis_state
 from agentworld_core.ledger.pacing import BlockSizer
 from agentworld_core.ledger.solo import certify_solo, solo_header
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Receipt, WorldEvent
 from agentworld_core.signing import Signer
 from agentworld_core.world.actions import Actors, check_prospects
+from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_core.world.tree import Tree
 
 _ENVELOPE_BYTES = 512  # more than an action has besides its payload
 
@@ -22,15 +25,36 @@ _ENVELOPE_BYTES = 512  # more than an action has besides its payload
 class MemoryChain:
     """The blocks of a world, each with its events and receipts, and the state after them."""
 
-    def __init__(self, genesis: Genesis, signer: Signer, sandbox: Sandbox | None):
+    def __init__(self, genesis: Genesis, signer: Signer, sandbox: Sandbox | None, *, reporter: Reporter | None = None):
         self.genesis = genesis
+        self.reporter = reporter or Reporter()
         self.state = chain_from_genesis(genesis, sandbox=sandbox)
         self.blocks: list[tuple[BlockBundle, tuple[WorldEvent, ...], tuple[Receipt, ...]]] = []
         self._signer = signer
         self._followers: list[asyncio.Future[None]] = []
+        self._replayed: tuple[int, Tree] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**vars(self), "_followers": []}  # who waits for the next block waits for that of the original
+        # A task that waits for the next block waits for that of the original, not of the copy.
+        return {**vars(self), "_followers": [], "_replayed": None}
+
+    def state_at(self, height: int | None) -> Tree:
+        """Return the state after a block; None is the newest one, and 0 is the genesis.
+
+        Keeping the state of every block would cost memory in all runs, so earlier states are rebuilt from the events.
+        The last result is kept, so reading heights in ascending order replays each block only once.
+        """
+        if height is None or height == self.state.height:
+            return self.state.tree
+        if not 0 <= height < self.state.height:
+            raise InvalidField(f"must be from 0 to {self.state.height}", field="height", value=height)
+        replayed = self._replayed
+        if replayed is None or replayed[0] > height:
+            replayed = 0, genesis_state(self.genesis)
+        start, tree = replayed
+        tree = replay_events(tree, (event for _, events, _ in self.blocks[start:height] for event in events))
+        self._replayed = height, tree
+        return tree
 
     def refusal(self, action: ActionEnvelope, registering: Collection[str] = ()) -> AgentWorldError | None:
         """Returns why a gateway would refuse an action at once; ``registering`` are agents whose registration waits."""
@@ -41,16 +65,23 @@ class MemoryChain:
         return None
 
     def commit(self, actions: Sequence[ActionEnvelope], *, time_ms: int) -> tuple[Receipt, ...]:
-        """Makes one block of the actions, or as many as a validator would make of them, and returns their receipts."""
+        """Commit the actions in as many blocks as a validator would need, and return their receipts.
+
+        Failed rules are reported after the last block, so the chain is consistent if the report raises an error.
+        """
         for action in actions:
             if action.world_id != self.state.world_id:
                 raise WrongWorld("the action is of another world", field="world_id", value=action.world_id)
         # The estimate lasts for one step only. Otherwise a world that was opened from an archive would split its next
         # step differently from the original.
-        sizer = BlockSizer()
+        sizer, first_block = BlockSizer(), len(self.blocks)
         receipts = self._next(actions, time_ms, sizer)
         while len(receipts) < len(actions):
             receipts += self._next(actions[len(receipts) :], time_ms, sizer)
+        failures = [
+            failure for bundle, events, _ in self.blocks[first_block:] for failure in find_failures(bundle, events)
+        ]
+        self.reporter.report_failures(failures, receipts)
         return receipts
 
     async def grown(self) -> None:

@@ -10,8 +10,12 @@ from concurrent.futures import Executor, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any
 
+from agentworld.failures import collect_warnings, warn
+from agentworld_client.columns import RowParts, merge_columns
+
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """Makes one run with a ``seed`` and its parameters, and returns a row of results, or several."""
+_Result = tuple[list[dict[str, Any]], list[Warning]]
 _BROKEN = """a process has ended before its run. Each one imports the model, so
 - in a notebook, write the model into a file, such as model.py, and import it from there;
 - in a script, call batch_run below the line: if __name__ == "__main__":
@@ -29,7 +33,9 @@ def batch_run(
     """Returns the results of all runs as rows for ``pandas.DataFrame``, each with its seed and parameters.
 
     A parameter that is a list, tuple, set or range has each of its values in turn. All combinations are run, each with
-    the seeds from 0 to ``iterations`` - 1.
+    the seeds from 0 to ``iterations`` - 1. If a result has the name of a parameter, or ``seed``, but a different value,
+    the hidden column is added with the prefix ``run_``. The warnings of worlds, such as RuleFailedWarning, are issued
+    in the calling process, each with the first run that had it.
 
     Several processes import the model. So it must be a function of a file, which a notebook is not, and a script calls
     this below ``if __name__ == "__main__":``. Otherwise BrokenProcessPool says so.
@@ -50,7 +56,7 @@ def batch_run(
     if executor is not None:
         return _spread(executor, model, runs)
     if number_processes == 1:
-        return [row for run in runs for row in _rows(model, run)]
+        return _combine(runs, (_run(model, run) for run in runs))
     # A fresh interpreter each, because this one may have threads.
     with ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")) as pool:
         try:
@@ -61,18 +67,36 @@ def batch_run(
 
 def _spread(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     # As one function without arguments: Dask would take lists and tuples among them for something to compute.
-    waiting = [executor.submit(functools.partial(_rows, model, run)) for run in runs]
+    waiting = [executor.submit(functools.partial(_run, model, run)) for run in runs]
     try:
-        return [row for future in waiting for row in future.result()]
+        return _combine(runs, (future.result() for future in waiting))
     finally:
         for future in waiting:
             future.cancel()
 
 
-def _rows(model: Model, run: dict[str, Any]) -> list[dict[str, Any]]:
-    try:
-        found = model(**run)
-        return [{**run, **row} for row in ([found] if isinstance(found, Mapping) else found)]
-    except Exception as error:
-        error.add_note(f"in the run with {run}")
-        raise
+def _run(model: Model, run: dict[str, Any]) -> _Result:
+    """Run the model once. Warnings are returned, because nobody reads the standard error of a worker."""
+    with collect_warnings() as warnings:
+        try:
+            result = model(**run)
+            return [{**row} for row in ([result] if isinstance(result, Mapping) else result)], warnings
+        except Exception as error:
+            error.add_note(f"in the run with {run}")
+            if warnings:  # a failed rule is the likely cause, for example of a missing key in the state
+                error.add_note(f"earlier in this run, {warnings[0]}")
+            raise
+
+
+def _combine(runs: list[dict[str, Any]], results: Iterable[_Result]) -> list[dict[str, Any]]:
+    """Return the rows of all runs, and issue each distinct warning once, with the first run that had it."""
+    parts: list[RowParts] = []
+    seen: set[str] = set()
+    for run, (rows, warnings) in zip(runs, results, strict=True):
+        parts += [(run, row) for row in rows]
+        for warning in warnings:
+            if str(warning) not in seen:
+                seen.add(str(warning))
+                warning.args = (f"first in the run with {run}: {warning}",)
+                warn(warning, {})
+    return merge_columns(parts, prefix="run_")

@@ -12,12 +12,16 @@ from agentworld_client.description import description_of
 from agentworld_client.documents import document, events_document, receipt_document
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotAvailable, NotFound
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis
 from agentworld_core.world.actions import AGENT_REGISTER
+
+_Outcome = dict[str, Any] | Exception
+"""The answer to a submitted action, or the error to raise in the task that submitted it."""
 
 
 class MemoryGateway(GatewayClient):
@@ -29,7 +33,10 @@ class MemoryGateway(GatewayClient):
     def __init__(self, chain: MemoryChain):
         super().__init__("http://localhost")  # which is never asked
         self._chain = chain
-        self._waiting: list[tuple[ActionEnvelope, asyncio.Future[dict[str, Any]]]] = []
+        self._waiting: list[tuple[ActionEnvelope, asyncio.Future[_Outcome]]] = []
+
+    def __repr__(self) -> str:
+        return f"<MemoryGateway of {self._chain.state.world_id!r}>"
 
     async def genesis(self) -> Genesis:
         return self._chain.genesis
@@ -58,9 +65,9 @@ class MemoryGateway(GatewayClient):
     async def state_entries(
         self, prefix: str, *, most: int = 10_000, after: str = "", height: int | None = None
     ) -> list[dict[str, Any]]:
-        if height not in (None, self._chain.state.height):
-            raise NotAvailable("a world in a program has the state of its newest block alone")
-        found = islice(self._chain.state.tree.items(prefix.encode(), after=after.encode()), most)
+        if height is not None and height > self._chain.state.height:
+            raise NotAvailable(f"the newest height is {self._chain.state.height}", field="height", value=height)
+        found = islice(self._chain.state_at(height).items(prefix.encode(), after=after.encode()), most)
         return [
             {"key": key.decode(), "value": document(decode_value(data)), "value_cbor": data.hex()}
             for key, data in found
@@ -103,7 +110,7 @@ class MemoryGateway(GatewayClient):
             for action in (*[action for action, _ in self._waiting], *actions)
             if action.action_kind == AGENT_REGISTER
         }
-        results: list[asyncio.Future[dict[str, Any]]] = []
+        results: list[asyncio.Future[_Outcome]] = []
         for action in actions:
             result = loop.create_future()
             results.append(result)
@@ -114,14 +121,40 @@ class MemoryGateway(GatewayClient):
             if not self._waiting:
                 loop.call_soon(loop.call_soon, self._commit)  # after all that can run by now
             self._waiting.append((action, result))
-        return [await result for result in results]
+        answers = []
+        for result in results:
+            outcome = await result
+            if isinstance(outcome, Exception):
+                raise outcome
+            answers.append(outcome)
+        return answers
 
     def _commit(self) -> None:
         waiting, self._waiting = self._waiting, []
-        receipts = self._chain.commit([action for action, _ in waiting], time_ms=self._chain.state.time_ms)
-        for (_, result), receipt in zip(waiting, receipts, strict=True):
+        outcomes: list[_Outcome]
+        try:
+            receipts = self._chain.commit([action for action, _ in waiting], time_ms=self._chain.state.time_ms)
+            outcomes = [receipt_document(receipt) for receipt in receipts]
+        except (RuleFailed, RuleFailedWarning) as report:
+            outcomes = _assign_report(report)
+        except Exception as error:  # noqa: BLE001 - the event loop would only log it, and the agents would wait forever
+            outcomes = [error] * len(waiting)
+        for (_, result), outcome in zip(waiting, outcomes, strict=True):
             if not result.done():
-                result.set_result(receipt_document(receipt))
+                result.set_result(outcome)
 
     async def _request(self, method: str, path: str, **_: object) -> bytes:
         raise NotAvailable(f"a world in a program does not answer {method} {path}")
+
+
+def _assign_report(report: RuleFailed | RuleFailedWarning) -> list[_Outcome]:
+    """Give the report to the actions that led to a failure, and their receipts to all other actions of the block."""
+    causes = {failure.action_id for failure in report.failures}
+    outcomes: list[_Outcome] = []
+    for receipt in report.receipts:
+        # A failure without an action, such as that of a beat, concerns the whole block.
+        is_affected = receipt.action_id in causes or "" in causes
+        # Where warnings are errors, a refused action must still raise ActionNotTaken, as in WorldAgent.act.
+        is_refusal = isinstance(report, RuleFailedWarning) and not receipt.ok
+        outcomes.append(report if is_affected and not is_refusal else receipt_document(receipt))
+    return outcomes

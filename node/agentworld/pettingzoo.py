@@ -19,7 +19,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
 
     A subclass says what a choice means (``action``), what an agent sees (``observe``) and what it gets (``rewards``).
     ``self.world`` is the ``World`` of this episode, which ends after ``rounds`` steps. ``step_ms`` pass in each. Copies
-    have worlds of their own.
+    have worlds of their own. ``strict`` is passed to each ``World``, so that a rule that fails raises RuleFailed.
     """
 
     metadata = {"name": "agentworld_v0", "render_modes": []}  # noqa: RUF012 - as PettingZoo has it
@@ -34,6 +34,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         observation_space: spaces.Space[Any],
         rounds: int = 100,
         step_ms: int = 0,
+        strict: bool = False,
     ):
         self.possible_agents = list(agents)
         self.agents: list[str] = []
@@ -41,9 +42,13 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         self._modules = tuple(modules)
         self._spaces = dict.fromkeys(agents, (action_space, observation_space))
         self._rounds, self._step_ms = rounds, step_ms
+        self._strict = strict
         self._seen: dict[str, Any] = {}
         self._seed: int | None = None
         self._episode = self._round = 0
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}: round {self._round} of {self._rounds} in {self.world!r}>"
 
     def __copy__(self) -> WorldEnv:
         return copy.deepcopy(self)
@@ -73,7 +78,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
     ) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
         """Begins an episode in a fresh world: the first one of a seed, or else the next one."""
         self._seed, self._episode = (self._seed, self._episode + 1) if seed is None else (seed, 0)
-        self.world = World(self._modules, seed=f"{self._seed}/{self._episode}")
+        self.world = World(self._modules, seed=f"{self._seed}/{self._episode}", strict=self._strict)
         self.agents, self._round = list(self.possible_agents), 0
         self._actors = dict(zip(self.agents, self.world.agents(self.agents), strict=True))
         self._seen = {name: self.observe(name) for name in self.agents}

@@ -48,6 +48,9 @@ class ConnectedAgent:
         self.agent = agent
         self.id = agent.actor_id
 
+    def __repr__(self) -> str:
+        return f"<ConnectedAgent {self.id!r} in {self.agent.world_id!r}>"
+
     async def register(self, x: int = 0, y: int = 0) -> None:
         """Puts the agent into the world, unless it is there; Unauthorized when its id belongs to another key.
 

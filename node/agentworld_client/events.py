@@ -6,6 +6,7 @@ import functools
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+from agentworld_client.columns import as_fields, merge_columns
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
@@ -49,16 +50,21 @@ class Event:
 
 def rows_of(block: Mapping[str, Any], kinds: Collection[str]) -> list[dict[str, Any]]:
     """Returns the events of a block that are of some kinds as rows of a table: height, time, name, and what is said."""
-    found = [event for event in map(Event.from_json, block["events"]) if event.is_one_of(kinds)]
-    return [
-        {
-            "height": event.height,
-            "time_ms": block["timestamp_ms"],
-            "event": event.name,
-            **(data if isinstance(data, Mapping) else {"value": data}),
-        }
-        for event, data in [(event, event.data) for event in found]
-    ]
+    return build_table([block], kinds)
+
+
+def build_table(blocks: Iterable[Mapping[str, Any]], kinds: Collection[str]) -> list[dict[str, Any]]:
+    """Return one row for each event of these kinds, with ``height``, ``time_ms``, ``event`` and the event's fields.
+
+    If a field has one of these three names, the hidden column is added with the prefix ``world_``.
+    """
+    parts = (
+        ({"height": event.height, "time_ms": block["timestamp_ms"], "event": event.name}, as_fields(event.data))
+        for block in blocks
+        for event in map(Event.from_json, block["events"])
+        if event.is_one_of(kinds)
+    )
+    return merge_columns(parts, prefix="world_")
 
 
 EventKeys = tuple[Collection[str], Collection[str]]

@@ -49,6 +49,9 @@ class Agent:
         self._nonce = max(clock() // 1000, 0 if used is None else used.next_free - 1)
         self._turns = Turns(self._nonce + 1)
 
+    def __repr__(self) -> str:
+        return f"<Agent {self.actor_id!r} in {self.world_id!r}>"
+
     def act(self, kind: str, payload: Mapping[str, Value]) -> ActionEnvelope:
         """Returns the next signed action of this agent."""
         action = make_action(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld.world import World
+from agentworld.world import RuleFailedWarning, World
 
 CLOCK = """from agentworld import emit, every_beat
 
@@ -33,6 +33,7 @@ def test_a_correct_action_is_not_refused_because_the_beat_used_up_the_fuel(tmp_p
     for name, source in (("clock", CLOCK), ("town", TOWN)):
         (tmp_path / f"{name}.py").write_text(source)
     world = World([tmp_path / "clock.py", tmp_path / "town.py"])
-    (receipt,) = world.step([world.agent("ada").action("town.greet")], ms=1000)
+    with pytest.warns(RuleFailedWarning, match=r"(?s)out_of_fuel.*in endless_loop.*step_limit_exceeded"):
+        (receipt,) = world.step([world.agent("ada").action("town.greet")], ms=1000)
     assert (receipt.ok, receipt.results) == (True, {"town": "hello"})
     assert len(world.events("step.beat")) == 1

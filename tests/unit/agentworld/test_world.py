@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld.world import BEGINNING_MS, World
+from agentworld.world import BEGINNING_MS, RuleFailedWarning, World
 from agentworld_client.archive import ArchiveSource
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.verifier import Verifier
@@ -190,6 +190,7 @@ def near(state, action):
 def greet(state, event):
     return state["gifts"]
 """
+CORRECTED = LIMPING.replace('state["walls"]', "7").replace('state["gifts"]', "None")
 
 
 @pytest.mark.slow
@@ -202,7 +203,7 @@ def test_a_rule_that_does_too_much_says_what_to_do(tmp_path):
 
 
 def test_rules_may_have_a_name_in_capital_letters(tmp_path):
-    (tmp_path / "LAKE.PY").write_text(LIMPING.replace('state["walls"]', "7"))
+    (tmp_path / "LAKE.PY").write_text(CORRECTED)
     assert World(tmp_path / "LAKE.PY", native=True).agent("ada").act("agent.move", to=[1, 1]).results == {"lake": 7}
 
 
@@ -211,7 +212,8 @@ def test_rules_may_have_a_name_in_capital_letters(tmp_path):
 def test_a_rule_that_fails_refuses_the_action_and_says_where(tmp_path, native):
     (tmp_path / "town.py").write_text(LIMPING)
     world = World(tmp_path / "town.py", native=native)
-    ada = world.agent("ada")
+    with pytest.warns(RuleFailedWarning, match="in greet"):
+        ada = world.agent("ada")
     with pytest.raises(ActionNotTaken, match=r'town failed: File "town.py", line 7, in near: KeyError') as refused:
         ada.act("agent.move", to=[3, 4])
     assert refused.value.code == "rule_failed"
@@ -222,7 +224,7 @@ def test_a_rule_that_fails_refuses_the_action_and_says_where(tmp_path, native):
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda world: pickle.loads(pickle.dumps(world))])
 def test_a_copy_goes_on_as_the_world_itself_would(tmp_path, native, copied):
-    (tmp_path / "lake.py").write_text(LIMPING.replace('state["walls"]', "7"))
+    (tmp_path / "lake.py").write_text(CORRECTED)
     world = World(tmp_path / "lake.py", native=native, seed=7)
     world.agent("ada")
     other = copied(world)

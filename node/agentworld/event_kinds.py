@@ -1,0 +1,48 @@
+"""Detect a mistyped event kind, which would otherwise just select no events."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Collection
+
+from agentworld.chain import MemoryChain
+from agentworld_client.description import description_of
+from agentworld_core.world.events import EVENT_KINDS
+from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.output import kinds_of
+
+
+class EventKinds:
+    """Checks the kinds that a program asks for against the events that its world can have."""
+
+    def __init__(self, chain: MemoryChain):
+        self._chain = chain
+        self._valid: set[str] = set()
+
+    def check(self, kinds: Collection[str]) -> None:
+        """Report each kind or pattern that has never occurred, and that neither the kernel nor a module emits."""
+        for kind in kinds:
+            if kind in self._valid:
+                continue
+            known = self._find_alternatives(kind)
+            if known is None:
+                self._valid.add(kind)
+                continue
+            similar = difflib.get_close_matches(kind, known, 1)
+            hint = f"did you mean {similar[0]}?" if similar else "check the name in the emit() call of the rules"
+            self._chain.reporter.report_unknown_name(f"no module emits the event {kind}; {hint}")
+
+    def _find_alternatives(self, kind: str) -> set[str] | None:
+        """Return all kinds that the world can have, or None if ``kind`` may be one of them."""
+        if any(kind_matches(kind, name) for name in EVENT_KINDS):
+            return None
+        known = set(EVENT_KINDS)
+        for module in description_of(self._chain.state.tree)["modules"].values():
+            # A module can emit anything if it computes the names of its events, or if it has no description.
+            if module.get("more_events") or not ("rows" in module or module["events"]):
+                return None
+            known.update(module["events"])
+        if any(kind_matches(kind, name) for name in known):
+            return None
+        known.update(kinds_of(event)[-1] for _, events, _ in self._chain.blocks for event in events)
+        return None if any(kind_matches(kind, name) for name in known) else known

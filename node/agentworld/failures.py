@@ -1,0 +1,159 @@
+"""Report the failed rules of an in-process world.
+
+A node only records a failure as an event. In a program nobody watches the events, so a model whose rules fail at every
+beat would still produce plausible results.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import warnings
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+from typing import Any, cast
+
+from agentworld.values import alone
+from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning, RuleFailure
+from agentworld_core.errors import NotFound
+from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
+from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
+from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.output import ACTION, kinds_of
+
+MAX_FAILURES_SHOWN = 10
+
+_LINE = re.compile(r", line \d+")
+_LIBRARY_PACKAGES = ("agentworld", "agentworld_client", "asyncio")
+_collected: ContextVar[list[Warning] | None] = ContextVar("collected_warnings", default=None)
+
+
+class Reporter:
+    """Warns about the mistakes in one world, or raises errors if it is ``strict``.
+
+    ``scripts`` maps the ids of Python modules to their paths and sources.
+    """
+
+    def __init__(self, *, strict: bool = False, scripts: Mapping[str, tuple[Path, bytes]] | None = None):
+        self.strict = strict
+        self._scripts = scripts or {}
+        self._rule_names: dict[tuple[str, str], str] = {}
+        # Python normally shows a warning once per calling module. A notebook cell that creates the same broken world
+        # again would then run silently, so each world has its own registry.
+        self._registry: dict[Any, Any] = {}
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_registry": {}}
+
+    def report_failures(self, failures: Sequence[RuleFailure], receipts: Sequence[Receipt]) -> None:
+        """Raise RuleFailed, or issue a RuleFailedWarning, if there are any failures."""
+        if not failures:
+            return
+        text = self._describe(failures)
+        if self.strict:
+            raise RuleFailed(f"at height {failures[0].height}, {text}", failures, receipts)
+        # The text has no height, so that a failure which repeats at every beat is shown only once.
+        text += "\nThe world continues without the changes of that call. Pass strict=True to raise an error instead."
+        warn(RuleFailedWarning(text, failures, receipts), self._registry)
+
+    def report_unknown_name(self, message: str) -> None:
+        """Raise NotFound, or warn, about a name that is probably a typo."""
+        if self.strict:
+            raise NotFound(message)
+        warn(UserWarning(message), self._registry)
+
+    def _describe(self, failures: Sequence[RuleFailure]) -> str:
+        """Describe the first failure at each place; a thousand agents may hit one line, each with a different key."""
+        places: dict[tuple[str, ...], RuleFailure] = {}
+        for failure in failures:
+            place = (failure.module_id, failure.code, failure.trigger, *_LINE.findall(failure.detail))
+            places.setdefault(place, failure)
+        lines = [self._describe_one(failure) for failure in list(places.values())[:MAX_FAILURES_SHOWN]]
+        if len(places) > MAX_FAILURES_SHOWN:
+            lines.append(f'{len(places) - MAX_FAILURES_SHOWN} more are in world.events("{MODULE_CALL_FAILED}")')
+        return "\n".join(lines)
+
+    def _describe_one(self, failure: RuleFailure) -> str:
+        trigger = "at a beat" if failure.trigger == STEP_BEAT else f"on {failure.trigger}"
+        text = f"module {failure.module_id} failed {trigger} ({failure.code})"
+        if failure.detail:
+            text += f": {failure.detail}"
+        if _LINE.search(failure.detail) or failure.module_id not in self._scripts:
+            return text
+        # A limit stops the call from outside, so the interpreter cannot name a line. Name the rules that were called.
+        key = failure.module_id, failure.trigger
+        if key not in self._rule_names:
+            self._rule_names[key] = "".join(_find_rules(*self._scripts[failure.module_id], failure.trigger))
+        return text + self._rule_names[key]
+
+
+def find_failures(bundle: BlockBundle, events: Sequence[WorldEvent]) -> list[RuleFailure]:
+    """Return the failed calls of a block."""
+    reports = [event for event in events if event.kind == MODULE_CALL_FAILED]
+    if not reports:
+        return []
+    kinds = {(ACTION, action.action_id): action.action_kind for action in bundle.batch.actions}
+    kinds |= {("event", str(event.event_id)): kinds_of(event)[-1] for event in events}
+    failures = []
+    for report in reports:
+        payload = cast("dict[str, str]", report.payload)
+        noun, trigger_id, _ = payload["trace_id"].split("-", 2)
+        failure = RuleFailure(
+            height=bundle.block.height,
+            module_id=payload["module_id"],
+            code=payload["code"],
+            detail=payload["detail"],
+            trigger=kinds.get((noun, trigger_id), f"{noun} {trigger_id}"),
+            action_id=report.caused_by,
+        )
+        failures.append(failure)
+    return failures
+
+
+def warn(warning: Warning, registry: dict[Any, Any]) -> None:
+    """Issue a warning for the line of the user's program that called us, unless it is collected."""
+    collected = _collected.get()
+    if collected is not None:
+        if not any(other.args == warning.args for other in collected):
+            collected.append(warning)
+        return
+    frame = inspect.currentframe()
+    assert frame is not None
+    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in _LIBRARY_PACKAGES:
+        frame = frame.f_back
+    module = frame.f_globals.get("__name__", "<string>")
+    warnings.warn_explicit(warning, type(warning), frame.f_code.co_filename, frame.f_lineno, module, registry)
+
+
+@contextmanager
+def collect_warnings() -> Iterator[list[Warning]]:
+    """Collect the distinct warnings of worlds instead of issuing them. Unlike catch_warnings, this is thread-safe."""
+    collected: list[Warning] = []
+    token = _collected.set(collected)
+    try:
+        yield collected
+    finally:
+        _collected.reset(token)
+
+
+def _find_rules(path: Path, source: bytes, kind: str) -> Iterator[str]:
+    """Yield a line of text for each rule of a script that subscribes to a kind."""
+    with alone:
+        tree = ast.parse(source)
+    for rule in ast.walk(tree):
+        if isinstance(rule, ast.FunctionDef) and any(_subscribes(call, kind) for call in rule.decorator_list):
+            yield f'\n  rule: File "{path.name}", line {rule.lineno}, in {rule.name}'
+
+
+def _subscribes(decorator: ast.expr, kind: str) -> bool:
+    if not isinstance(decorator, ast.Call):
+        return False
+    match ast.unparse(decorator.func).removeprefix("agentworld."), decorator.args:
+        case "every_beat", _:
+            return kind == STEP_BEAT
+        case "on" | "on_event", [ast.Constant(str(pattern))]:
+            return kind_matches(pattern, kind)
+    return False

@@ -1,0 +1,235 @@
+"""An in-process world reports every rule that fails: with a warning, or with an error if it is strict."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import multiprocessing
+import pickle
+import warnings
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
+
+import pytest
+from gymnasium import spaces
+
+from agentworld.experiments import batch_run
+from agentworld.pettingzoo import WorldEnv
+from agentworld.world import RuleFailed, RuleFailedWarning, World
+from agentworld_client.errors import ActionNotTaken
+
+POND = """from agentworld import emit, every_beat, on, on_event, remove, rows, start
+
+start({"n": 0})
+fish = rows("fish")
+
+
+def share(state):
+    return state["missing"]
+
+
+@every_beat(2)
+def grow(state):
+    state["n"] = share(state)
+
+
+@on("pond.divide")
+def divide(state, action):
+    return 1 // 0
+
+
+@on("pond.banish")
+def banish(state, action):
+    remove(action.actor)
+
+
+@on_event("agent.left")
+def mourn(state, event):
+    state["graves"] += 1
+
+
+@on("pond.spin")
+def spin(state, action):
+    while True:
+        pass
+
+
+@on("pond.chatter")
+def chatter(state, action):
+    for _ in range(65):
+        emit("pond.said")
+
+
+@on("pond.hoard")
+def hoard(state, action):
+    state["all"] = "x" * 70_000
+
+
+@on("pond.fatten")
+def fatten(state, action):
+    fish["carp"] = "x" * 5_000
+
+
+@on("pond.rest")
+def rest(state, action):
+    return "ok"
+"""
+
+
+def place_of(text):
+    return f"line {POND[: POND.index(text)].count(chr(10)) + 1}"
+
+
+@pytest.fixture(scope="module")
+def pond(tmp_path_factory):
+    path = tmp_path_factory.mktemp("rules") / "pond.py"
+    path.write_text(POND)
+    return path
+
+
+@pytest.mark.parametrize("native", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_failed_beat_warns_with_the_rule_and_the_line_and_the_world_continues(pond, native):
+    world = World([pond], native=native)
+    with pytest.warns(RuleFailedWarning, match="module pond failed at a beat") as caught:
+        world.step(ms=3_000)
+    assert f"{place_of('return state[')}, in share" in str(caught[0].message)
+    assert "KeyError: 'missing'" in str(caught[0].message)
+    assert caught[0].filename == __file__
+    assert len(world.events("step.beat")) == 3
+
+
+def test_a_repeated_failure_is_shown_once_for_each_world(pond):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("default")
+        for _ in range(2):
+            World([pond], native=True).step(ms=10_000)
+    assert len(caught) == 2
+
+
+def test_a_strict_world_stops_at_the_first_failure(pond):
+    world = World([pond], native=True, strict=True)
+    with pytest.raises(RuleFailed, match="at height 2, module pond failed at a beat") as failed:
+        world.step(ms=10_000)
+    assert world.height == 2
+    (failure,) = pickle.loads(pickle.dumps(failed.value)).failures
+    assert (failure.module_id, failure.code, failure.trigger, failure.height) == ("pond", "trap", "step.beat", 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "trigger", "rule"),
+    [
+        ("pond.divide", "pond.divide", "divide"),
+        ("pond.banish", "agent.left", "mourn"),
+        ("pond.spin", "pond.spin", "spin"),
+        ("pond.chatter", "pond.chatter", "chatter"),
+        ("pond.hoard", "pond.hoard", "hoard"),
+        ("pond.fatten", "pond.fatten", "fatten"),
+    ],
+)
+def test_each_kind_of_rule_and_each_limit_is_reported_with_its_rule(pond, kind, trigger, rule):
+    expected = rf'(?s)failed on {trigger} .*"pond.py", line \d+, in {rule}\b'
+    world = World([pond])
+    with pytest.warns(RuleFailedWarning, match=expected):
+        world.step([world.agent("ada").action(kind)])
+    with pytest.raises(RuleFailed, match=expected):
+        World([pond], strict=True).agent("ada").act(kind)
+
+
+def test_an_agent_that_ignores_refusals_does_not_hide_a_failure(pond):
+    ada = World([pond], native=True).agent("ada")
+    with pytest.warns(RuleFailedWarning, match="ZeroDivisionError"), pytest.raises(ActionNotTaken):
+        ada.act("pond.divide")
+
+
+async def test_a_refused_action_keeps_its_error_where_warnings_are_errors(pond):
+    world = World([pond], native=True)
+    with pytest.raises(ActionNotTaken, match="ZeroDivisionError"):
+        world.agent("ada").act("pond.divide")
+    async with world.connect(agent="ada") as ada:
+        with pytest.raises(ActionNotTaken, match="ZeroDivisionError"):
+            await ada.act("pond.divide")
+        with pytest.raises(RuleFailedWarning, match="graves"):
+            await ada.act("pond.banish")
+
+
+async def test_only_the_connected_agent_that_led_to_a_failure_gets_the_error(pond):
+    world = World([pond], native=True, strict=True)
+    world.agents(["ada", "bob"])
+    async with world.connect(agents=["ada", "bob"]) as (ada, bob):
+        failed, rested = await asyncio.gather(ada.act("pond.divide"), bob.act("pond.rest"), return_exceptions=True)
+    assert isinstance(failed, RuleFailed)
+    assert (rested.ok, rested.height) == (True, failed.failures[0].height)
+
+
+async def test_an_internal_error_reaches_connected_agents_instead_of_blocking_them(monkeypatch):
+    def fail(*_arguments):
+        raise MemoryError
+
+    async with World().connect(agent="ada") as ada, asyncio.timeout(60):
+        monkeypatch.setattr("agentworld.chain.assemble_block", fail)
+        with pytest.raises(MemoryError):
+            await ada.register()
+
+
+@pytest.mark.slow
+def test_forks_copies_and_worlds_from_a_source_can_be_strict(pond, tmp_path):
+    lenient, strict = World([pond]), World([pond], strict=True)
+    lenient.step()
+    lenient.export(tmp_path / "pond.tar")
+    read = World.from_source(tmp_path / "pond.tar", strict=True)
+    copies = [copy.copy(strict), pickle.loads(pickle.dumps(strict))]
+    for world in (strict.fork("a"), lenient.fork("b", strict=True), read.fork("c"), read, *copies):
+        with pytest.raises(RuleFailed, match="KeyError"):
+            world.step(ms=3_000)
+    with pytest.warns(RuleFailedWarning):
+        strict.fork("d", strict=False).step(ms=3_000)
+
+
+def season(path, seed, *, strict=False, reads="n"):
+    world = World([path], seed=seed, native=True, strict=strict)
+    world.step(ms=5_000)
+    return {"n": world.module_state("pond")[reads]}
+
+
+@pytest.mark.parametrize(
+    "executor",
+    [
+        partial(ThreadPoolExecutor, 2),
+        pytest.param(partial(ProcessPoolExecutor, 1, multiprocessing.get_context("spawn")), marks=pytest.mark.slow),
+    ],
+)
+def test_batch_run_reports_failures_in_the_calling_process(pond, executor):
+    with executor() as pool:
+        with pytest.warns(RuleFailedWarning, match=r"first in the run with \{'seed': 0\}: module pond") as caught:
+            assert len(batch_run(partial(season, pond), {}, iterations=3, executor=pool)) == 3
+        assert [warning.filename for warning in caught] == [__file__]
+        with pytest.raises(RuleFailed, match="KeyError"):
+            batch_run(partial(season, pond), {"strict": True}, executor=pool)
+
+
+def test_the_error_of_a_run_names_the_rule_that_failed_before(pond):
+    with pytest.raises(KeyError) as error:
+        batch_run(partial(season, pond), {"reads": "harvest"})
+    assert "module pond failed at a beat" in error.value.__notes__[1]
+
+
+class Resting(WorldEnv):
+    def action(self, agent, choice):
+        return None
+
+    def observe(self, agent):
+        return 0
+
+    def rewards(self, events):
+        return {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("strict", [False, True])
+def test_pettingzoo_reports_failures(pond, strict):
+    space = spaces.Discrete(1)
+    env = Resting([pond], ["ada"], action_space=space, observation_space=space, step_ms=2_000, strict=strict)
+    env.reset(seed=1)
+    with pytest.raises(RuleFailed) if strict else pytest.warns(RuleFailedWarning):
+        env.step({"ada": 0})

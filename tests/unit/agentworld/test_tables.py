@@ -1,0 +1,145 @@
+"""Tables for data analysis: no value is lost, earlier heights can be read, and a typo is reported."""
+
+from __future__ import annotations
+
+import pickle
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from agentworld.experiments import batch_run
+from agentworld.world import BEGINNING_MS, World
+from agentworld_client.columns import merge_columns
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_node.cli import auditing
+from agentworld_node.cli.app import app
+
+__all__ = ["auditing"]  # registers the command compare
+
+GARDEN = """from agentworld import emit, on, rows
+
+plants = rows("plants")
+ages = rows("ages")
+
+
+@on("garden.grow")
+def grow(state, action):
+    state["count"] = state.get("count", 0) + 1
+    plants[action.actor] = {"height": 100 * state["count"]}
+    ages[action.actor] = state["count"]
+    emit("garden.grown", height=180, event="birth")
+    emit("garden.watered", litres=2)
+
+
+@on("garden.burn")
+def burn(state, action):
+    del ages[action.actor]
+    emit("garden.burnt")
+"""
+
+
+@pytest.fixture(scope="module")
+def garden(tmp_path_factory):
+    path = tmp_path_factory.mktemp("rules") / "garden.py"
+    path.write_text(GARDEN)
+    return path
+
+
+@pytest.fixture
+def world(garden):
+    world = World([garden], native=True)
+    ada, bob = world.agents(["ada", "bob"])
+    world.step([ada.action("garden.grow")], ms=10)
+    world.step([bob.action("garden.grow")], ms=10)
+    return world
+
+
+def test_a_field_of_an_event_keeps_its_name_and_the_hidden_column_gets_a_prefix(world):
+    grown, watered = world.table("garden.*")[:2]
+    block = {"time_ms": BEGINNING_MS + 10, "world_height": 2}
+    assert grown == {**block, "world_event": "garden.grown", "height": 180, "event": "birth"}
+    assert watered == {**block, "world_event": "garden.watered", "height": 2, "event": "garden.watered", "litres": 2}
+    assert list(world.table("garden.watered")[0]) == ["height", "time_ms", "event", "litres"]
+    assert list(world.table("step.started")[0]) == ["height", "time_ms", "event"]
+
+
+def test_an_added_column_does_not_hide_a_field_either():
+    rows = merge_columns([({"key": "a"}, {"key": 1, "world_key": 2})], prefix="world_")
+    assert rows == [{"key": 1, "world_key": 2, "world_world_key": "a"}]
+
+
+def test_a_result_of_a_run_does_not_hide_a_parameter():
+    def model(seed, height, tax, grid):
+        return {"height": 7, "tax": tax, "grid": grid.copy()}
+
+    (row,) = batch_run(model, {"height": 50, "tax": 10, "grid": np.zeros(2)})
+    assert row.pop("grid").tolist() == [0, 0]
+    assert row == {"seed": 0, "height": 7, "tax": 10, "run_height": 50}
+
+
+async def test_the_state_of_any_height_can_be_read_in_any_order(world):
+    world.agent("ada").act("garden.burn")
+    expected = {0: {}, 1: {}, 2: {"ada": 1}, 3: {"ada": 1, "bob": 2}, 4: {"bob": 2}}
+    for height in (3, 2, 0, 4, 1, 3):
+        assert world.rows("garden", "ages", height=height) == expected[height]
+    assert pickle.loads(pickle.dumps(world)).module_state("garden", height=2) == {"count": 1}
+    assert world.value("agent/ada", height=0) is None
+    assert world.fork("later").rows("garden", "ages", height=0) == expected[4]
+    async with world.connect(agent="ada") as ada:
+        assert await ada.client.rows("garden", "ages", height=2) == expected[2]
+    for height in (-1, 5):
+        with pytest.raises(InvalidField, match="height: must be from 0 to 4"):
+            world.rows("garden", "ages", height=height)
+
+
+def test_the_history_has_a_row_for_each_key_after_each_block(world):
+    ages = [
+        (row["height"], row["time_ms"] - BEGINNING_MS, row["key"], row["value"])
+        for row in world.history("garden", "ages")
+    ]
+    assert ages == [(2, 10, "ada", 1), (3, 20, "ada", 1), (3, 20, "bob", 2)]
+    assert world.history("garden", "plants", heights=[2]) == [
+        {"world_height": 2, "time_ms": BEGINNING_MS + 10, "key": "ada", "height": 100}
+    ]
+    with pytest.raises(NotFound, match="no table plant"):
+        world.history("garden", "plant")
+
+
+@pytest.mark.parametrize("method", ["table", "events"])
+def test_a_mistyped_event_kind_is_reported(world, method):
+    with pytest.warns(UserWarning, match=r"no module emits the event garden\.grwon; did you mean garden\.grown"):
+        assert len(getattr(world, method)(["garden.grwon", "garden.watered"])) == 2
+    for kind in ("gardn.*", "agent.move"):
+        with pytest.raises(NotFound, match="no module emits"):
+            getattr(world.fork("strict", strict=True), method)(kind)
+    for kind in ("garden.burnt", "garden.b*", "agent.moved"):
+        assert getattr(world, method)(kind) == []
+
+
+def test_any_event_kind_is_accepted_if_the_rules_compute_names(tmp_path):
+    (tmp_path / "garden.py").write_text(GARDEN.replace('emit("garden.burnt")', 'emit("garden." + action.actor)'))
+    assert World([tmp_path / "garden.py"], native=True, strict=True).table("garden.ada") == []
+
+
+async def test_a_notebook_shows_what_an_object_is(world):
+    assert repr(world) == "<World 'world': height=3, seed='', modules=['garden']>"
+    assert repr(world.agent("ada")) == "<WorldAgent 'ada' in 'world'>"
+    async with world.connect(agent="ada") as ada:
+        assert repr(ada) == "<ConnectedAgent 'ada' in 'world'>"
+        assert not any(" at 0x" in repr(part) for part in (ada.agent, ada.client))
+    assert "secret" not in repr(GatewayClient("http://ada:secret@127.0.0.1:1"))
+
+
+def test_compare_tells_two_runs_of_one_name_apart(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    past = World()
+    past.agent("ada")
+    for name, place in (("a.tar", 1), ("b.tar", 2)):
+        run = past.fork("run-0")
+        run.agent("ada").act("agent.move", to=[place, 0])
+        run.export(name)
+    output = " ".join(CliRunner().invoke(app, ["compare", "b.tar", "--source", "a.tar"]).stdout.split())
+    assert "then run-0 (a.tar) height 1" in output
+    assert "What became of them run-0 (a.tar) run-0 (b.tar)" in output
