@@ -8,7 +8,6 @@ import os
 import termios
 import tty
 from collections.abc import AsyncIterator
-from typing import Any
 
 _TYPED_AHEAD = 4
 # A shell sends no signal when it brings a running job to the foreground, so the terminal has to be polled.
@@ -21,7 +20,8 @@ async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
     loop, pressed = asyncio.get_running_loop(), asyncio.Queue[bytes](_TYPED_AHEAD)
     while not _is_in_foreground(terminal):  # noqa: ASYNC110 - no event reports the change
         await asyncio.sleep(_POLL_SECONDS)
-    settings: list[Any] = termios.tcgetattr(terminal)
+    settings = termios.tcgetattr(terminal)
+    poll: asyncio.TimerHandle
 
     def read_key() -> None:
         key = os.read(terminal, 1) if _is_in_foreground(terminal) else b""
