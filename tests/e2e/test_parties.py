@@ -111,7 +111,7 @@ class Shared:
         file = self.does(first, "governance", "prepare", *words)["file"]
         self.does(first, "governance", "sign", file)
         self.does(first, "governance", "submit", file)
-        pattern = re.compile(rf"\({reason}\) waits for signatures[^;]*? Next: kubectl ([^;]*)")
+        pattern = re.compile(rf"\({reason}\) waits for signatures(?:(?!waits for).)*? Next: kubectl ([^;]*)")
         found = []
 
         def is_told() -> bool:

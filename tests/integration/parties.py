@@ -107,7 +107,7 @@ class Host:
 
     async def signs(self, reason: str) -> None:
         """Signs a document by the command that the status gives."""
-        pattern = re.compile(rf"\({reason}\) waits for signatures[^;]*? Next: agentworld ([^;\n]*)")
+        pattern = re.compile(rf"\({reason}\) waits for signatures(?:(?!waits for).)*? Next: agentworld ([^;\n]*)")
         found = await self.when(lambda state: pattern.search("\n".join(state["notes"])), f"{reason} waits")
         await self.does(*found[1].split())
 
@@ -206,7 +206,8 @@ async def live(world: World, away_seconds: float) -> None:
     await bo.does("apply", "-f", "key.yaml")
     invitation = (await bo.does("invite"))["invitation"]
     _, said = await eve.ended(await eve.start("join", invitation, "--as", "eve", "--address", eve.address, "--detach"))
-    assert "is founded by these parties" in said
+    assert "lists these parties" in said
+    assert "has signed it, has voted" in said
     for host in (ada, bo, cy):
         await host.when(lambda state: state["epoch"] == 2 and not state["pending_epoch"], "the new key is trusted")
     await world.decide(["admit", eve.folder / "eve.card"], "admit eve", ada, bo, cy)

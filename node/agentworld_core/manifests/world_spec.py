@@ -40,7 +40,7 @@ from agentworld_core.manifests.fields import (
 )
 from agentworld_core.manifests.pod_template import FollowerTemplate, ImageSpec, ValidatorTemplate
 from agentworld_core.manifests.window_spec import WindowSpec
-from agentworld_core.membership.parties import ADDRESS_PATTERN, MAX_ADDRESS
+from agentworld_core.membership.addresses import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
 from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT

@@ -1,11 +1,13 @@
 """The two texts by which parties come together: a card says who one is, an invitation where a world is.
 
-Neither is a secret. Each is one word that survives being mailed: white space and marks of quotation in it are ignored.
+Neither is a secret. Each is one word that survives being mailed: line breaks, quoting and surrounding text are ignored.
 """
 
 from __future__ import annotations
 
 import base64
+import bisect
+import itertools
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -15,14 +17,19 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.hashing import digest
 from agentworld_core.ids import check_hash, check_id, peer_id_of
+from agentworld_core.membership.addresses import ADDRESS_PATTERN
 from agentworld_core.membership.directory import governance_of
-from agentworld_core.membership.parties import ADDRESS_PATTERN, party_of
+from agentworld_core.membership.parties import party_of
 from agentworld_core.messages import KeyEntry, Member
 from agentworld_core.signing import Signer, key_id_of, verify_bytes
 
 CARD, INVITATION = "awcard1", "aw1"
 _DOMAIN = b"agentworld/v1/card\0"
 _CHECK_BYTES = 4
+# These bound the search in a long text. A card has about 600 letters for each validator.
+_MAX_WORDS, _MAX_PIECES, _MAX_LETTERS = 8, 4096, 128 * 1024
+# Fewer letters after a prefix are prose, such as "the word that starts with aw1 is below".
+_MIN_DAMAGED_LETTERS = 24
 _WRONG = (AgentWorldError, ValueError, TypeError, AttributeError)
 """What is raised where a text holds something else than it should."""
 
@@ -81,7 +88,7 @@ def read_card(text: str, *, field: str) -> Card:
         )
         card.check()
     except _WRONG as error:
-        remedy = "ask for all of the text that `agentworld card` prints, or status.card of the World"
+        remedy = "give exactly one complete card: the file that `agentworld card` writes, or status.card of the World"
         raise InvalidField(f"is no card: {error}", field=field, remedy=remedy) from error
     return card
 
@@ -120,12 +127,38 @@ def _text(prefix: str, value: Value) -> str:
 
 
 def _value(prefix: str, text: str) -> Any:
-    word = re.sub(r"""[\s>"'`\u00ab\u00bb\u2018-\u201f]""", "", text).lower().removeprefix("agentworldjoin")
-    if not word.startswith(prefix):
-        raise InvalidField(f"it does not begin with {prefix}")
-    letters = word.removeprefix(prefix).upper()
-    is_whole = re.fullmatch("[A-Z2-7]+", letters) and len(letters) % 8 in (0, 2, 4, 5, 7)
-    data = base64.b32decode(letters + "=" * (-len(letters) % 8)) if is_whole else b""
-    if digest(data[:-_CHECK_BYTES])[:_CHECK_BYTES] != data[-_CHECK_BYTES:]:
+    """Return the value of the one word with this prefix in a text, such as a whole e-mail."""
+    # Mail programs wrap and quote lines, so only letters and digits count. The checksum tells where the word ends.
+    pieces = re.findall("[a-z0-9]+", text.lower())
+    letters, piece_ends = "".join(pieces), list(itertools.accumulate(map(len, pieces)))
+    matches = list(itertools.islice(re.finditer(f"{prefix}(?=([a-z2-7]*))", letters), _MAX_WORDS))
+    if not matches:
+        raise InvalidField(f"it has no word that starts with {prefix}")
+    words: dict[str, bytes] = {}
+    damaged = []
+    for match in matches:
+        first = bisect.bisect_right(piece_ends, match.end())
+        lengths = [end - match.end() for end in piece_ends[first : first + _MAX_PIECES]]
+        if (found := _checked_word(match[1], lengths)) is not None:
+            words[found[0]] = found[1]
+        elif lengths and lengths[0] >= _MIN_DAMAGED_LETTERS:
+            damaged.append(match[1][: lengths[0]])
+    if len(words) > 1:
+        raise InvalidField(f"it has several different words that start with {prefix}")
+    # A reply may have a damaged card above an intact quoted one. Taking the quoted card would name the wrong party.
+    if not words or not all(word.startswith(start) for word in words for start in damaged):
         raise InvalidField("a part of it is missing or changed")
-    return decode_value(data[:-_CHECK_BYTES])
+    return decode_value(next(iter(words.values())))
+
+
+def _checked_word(letters: str, lengths: Iterable[int]) -> tuple[str, bytes] | None:
+    """Return the leading letters that end with their own checksum, and their payload. Only these lengths are tried."""
+    decoded = base64.b32decode(letters + "a" * (-len(letters) % 8), casefold=True)
+    for length in lengths:
+        if length > min(len(letters), _MAX_LETTERS):
+            break
+        data = decoded[: length * 5 // 8]
+        payload, checksum = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
+        if digest(payload)[:_CHECK_BYTES] == checksum:
+            return letters[:length], payload
+    return None

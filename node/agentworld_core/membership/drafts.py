@@ -2,6 +2,9 @@
 
 A draft travels as a file. Besides the document it has the directory in force, which says who may sign and what would
 change, so that a machine without a network can check it. Copies that were signed apart are merged.
+
+The hash of a genesis covers its signatures, so a complete genesis never gains or loses one. Directories and revocations
+are identified without their signatures, so copies of them with different signatures are interchangeable.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from agentworld_core.codec import decode, decode_value, encode, encode_value, sc
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_core.membership.directory import check_proposal, governance_changed, is_shared, usable_governance
-from agentworld_core.membership.parties import check_shares, governance_keys
+from agentworld_core.membership.parties import check_shares, governance_keys, key_names
 from agentworld_core.messages import Directory, Genesis, KeyEntry, KeySignature, Revocation
 from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, unsigned_id, verify_bytes
 
@@ -40,13 +43,15 @@ class Draft:
     """A document with the directory in force, which a genesis has none of.
 
     ``revoked`` are key ids that count no more although that directory trusts them. ``names`` are what people call the
-    keys, by key id; nothing depends on them.
+    keys, by key id, from a verified source. ``claimed_names`` come from the unsigned part of a file, and are always
+    shown as unverified.
     """
 
     document: Directory | Revocation | Genesis
     current: Directory | None = None
     revoked: tuple[str, ...] = ()
     names: Mapping[str, str] = field(default_factory=dict)
+    claimed_names: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def file_name(self) -> str:
@@ -66,18 +71,34 @@ class Draft:
         return directory is not None and is_shared(directory)
 
     @property
+    def is_final(self) -> bool:
+        """True for a complete genesis, whose hash any further signature would change."""
+        return isinstance(self.document, Genesis) and not self.lacks()
+
+    @property
+    def signer_key_ids(self) -> list[str]:
+        """The IDs of the keys that have signed; for a genesis, in either round."""
+        document = self.document
+        first_round = document.directory.signatures if isinstance(document, Genesis) else ()
+        return sorted({item.key_id for item in (*first_round, *document.signatures)})
+
+    @property
     def title(self) -> str:
         """What the document is, for people."""
         document = self.document
         if isinstance(document, Genesis):
             return f"the genesis of world {document.world_id}"
         if isinstance(document, Directory):
-            return f"directory epoch {document.epoch} of world {document.world_id} ({document.reason})"
-        return f"the revocation of key {self.name_of(document.key_id)} ({document.reason})"
+            return f"directory epoch {document.epoch} of world {document.world_id} ({printable(str(document.reason))})"
+        return f"the revocation of key {self.name_of(document.key_id)} ({printable(str(document.reason))})"
 
     def name_of(self, key_id: str) -> str:
         """Returns a key id, behind the name of the key where it has one."""
-        return f"{self.names[key_id]} ({key_id})" if key_id in self.names else key_id
+        if key_id in self.names:
+            return f"{self.names[key_id]} ({key_id})"
+        if key_id in self.claimed_names:
+            return f'{key_id} ("{printable(self.claimed_names[key_id])}", unverified)'
+        return key_id
 
     def lacks(self) -> tuple[Lack, ...]:
         """Returns what is missing for the thresholds, nothing when the document is complete."""
@@ -88,9 +109,11 @@ class Draft:
 
     def missing(self) -> str:
         """Returns who still has to sign, for people; empty when the document is complete."""
+        if self.is_shared:
+            return self._missing_parties()
         groups = [
             f"{lack.count} more of {', '.join(self.name_of(key.key_id) for key in lack.keys) or 'no usable key'}"
-            for lack in (_apart(self.lacks()) if self.is_shared else self.lacks())
+            for lack in self.lacks()
         ]
         return " and ".join(dict.fromkeys(groups))
 
@@ -101,13 +124,16 @@ class Draft:
     def signed(self, signer: Signer) -> Draft:
         """Returns the draft with a signature more; Unauthorized when the key may not sign it.
 
-        Raises InvalidField for what would let one party of a shared world decide alone.
+        Raises InvalidField for what would let one party of a shared world decide alone. A complete genesis is returned
+        unchanged.
         """
         if not self.may_sign(signer.key_id):
             may = ", ".join(dict.fromkeys(self.name_of(key.key_id) for keys, _ in self._groups() for key in keys))
             raise Unauthorized(
                 f"may not sign {self.title}", field="key", value=signer.key_id, remedy=f"use the key of {may}"
             )
+        if self.is_final:
+            return self
         document = self.document
         if self.is_shared and not isinstance(document, Revocation):
             check_shares(document.directory if isinstance(document, Genesis) else document)
@@ -118,7 +144,16 @@ class Draft:
         return dataclasses.replace(self, document=add_signature(document, signer))
 
     def merged(self, copy: Draft) -> Draft:
-        """Returns this draft with the signatures of a copy too; only those that verify onto this document are kept."""
+        """Returns this draft with the signatures of a copy too; only those that verify onto this document are kept.
+
+        A complete genesis stays unchanged, and an incomplete one adopts a complete copy exactly as it is.
+        """
+        if self.is_final:
+            return self
+        if isinstance(self.document, Genesis) and same_document(self, copy):
+            verified_copy = copy.verified()
+            if verified_copy.is_final:
+                return dataclasses.replace(self, document=verified_copy.document)
         mine, theirs = self.document, copy.document
         if isinstance(mine, Genesis) and isinstance(theirs, Genesis):
             one = self._with(mine.directory, mine.directory.signatures)
@@ -136,9 +171,48 @@ class Draft:
                 "document": encode(self.document),
                 "current": b"" if self.current is None else encode(self.current),
                 "revoked": list(self.revoked),
-                "names": dict(self.names),
+                "names": {**self.claimed_names, **self.names},
             }
         )
+
+    def verified(self) -> Draft:
+        """Return the draft without the signatures that do not verify."""
+        document = self.document
+        if isinstance(document, Genesis):
+            directory = self._with(document.directory, document.directory.signatures)
+            document = dataclasses.replace(document, directory=directory)
+        return dataclasses.replace(self, document=self._with(document, document.signatures))
+
+    def _missing_parties(self) -> str:
+        """Return the missing signatures of a shared world, such as "ada and cy must sign; bo signs by joining"."""
+        joining: set[str] = set()
+        replaced: set[str] = set()
+        if isinstance(self.document, Directory) and self.current is not None:
+            before, after = governance_keys(self.current), governance_keys(self.document)
+            joining = {*after.values()} - {*before.values()}
+            replaced = {key_id for party, key_id in before.items() if after.get(party, key_id) != key_id}
+
+        party_names = {**_signed_names(self), **self.names}
+
+        def label(key: KeyEntry) -> str:
+            name = party_names.get(key.key_id) or self.name_of(key.key_id)
+            return f"{name} (with its old key)" if key.key_id in replaced else name
+
+        # A key that is being replaced is usually lost, so we name it only if the threshold cannot be met without it.
+        lacks = []
+        for lack in self.lacks():
+            available = tuple(key for key in lack.keys if key.key_id not in replaced)
+            lacks.append(Lack(lack.count, available) if len(available) >= lack.count else lack)
+        demands, newcomers = [], []
+        for lack in _apart(lacks):
+            names = sorted(map(label, lack.keys))
+            if len(names) == 1 and lack.keys[0].key_id in joining:
+                newcomers.append(f"{names[0]} signs by joining")
+            elif lack.count == len(names):
+                demands.append(" and ".join(filter(None, [", ".join(names[:-1]), names[-1]])) + " must sign")
+            else:
+                demands.append(f"{lack.count} more of {', '.join(names) or 'no usable key'} must sign")
+        return "; ".join(filter(None, [", and ".join(demands), *newcomers]))
 
     def _groups(self) -> list[_Group]:
         """Returns the groups of which a threshold each must sign."""
@@ -195,6 +269,20 @@ def _apart(lacks: Sequence[Lack]) -> list[Lack]:
     return found
 
 
+def printable(text: str) -> str:
+    """Escape line breaks and control characters, with which a document could forge lines of a prompt."""
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
+def _signed_names(draft: Draft) -> dict[str, str]:
+    """Return the party names that follow from the signed content. A revocation does not name its key's owner."""
+    if isinstance(draft.document, Genesis):
+        return key_names(draft.document.directory)
+    if isinstance(draft.document, Directory) and draft.current is not None:
+        return key_names(draft.document) | key_names(draft.current)
+    return {}
+
+
 def read_draft(data: bytes, *, file: str) -> Draft:
     """Returns the draft in a file without the signatures that do not verify; InvalidField for another file."""
     try:
@@ -208,12 +296,12 @@ def read_draft(data: bytes, *, file: str) -> Draft:
             document=decode(kind, found["document"]),
             current=decode(Directory, found["current"]) if found["current"] else None,
             revoked=tuple(map(str, found["revoked"])),
-            names={str(key_id): str(name) for key_id, name in found["names"].items()},
+            claimed_names={str(key_id): str(name) for key_id, name in found["names"].items()},
         )
         if isinstance(draft.document, Directory) and draft.current is not None:
             # What people are shown is how it differs from the directory that it names.
             check_proposal(draft.current, draft.document)
-        return draft.merged(draft)
+        return dataclasses.replace(draft.verified(), names=_signed_names(draft))
     except (AgentWorldError, LookupError, TypeError, ValueError, AttributeError) as error:
         remedy = "give one that `agentworld governance prepare` wrote, or that waits for signatures"
         raise InvalidField(f"is no document to sign: {error}", field=file, remedy=remedy) from error

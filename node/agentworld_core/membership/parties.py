@@ -12,6 +12,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.membership.addresses import ADDRESS_PATTERN, address_problem, is_loopback
 from agentworld_core.membership.directory import (
     CRASH,
     GOVERNED_BY,
@@ -25,12 +26,6 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.messages import Directory, Member
 
-ADDRESS_PATTERN = (
-    r"([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\])"
-    r":([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
-)
-MAX_ADDRESS = 240
-"""A label has 256 characters."""
 ENOUGH_PARTIES = 4
 _REACHED_AT = "address="
 
@@ -123,10 +118,23 @@ def risks(directory: Directory) -> Iterator[str]:
     addresses = [address for member in directory.members if (address := address_of(member))]
     if twice := next((address for address in addresses if addresses.count(address) > 1), None):
         yield f"several validators have the address {twice}, where one at most is reached: give each its own"
+    for member in directory.members:
+        if (address := address_of(member)) and (problem := address_problem(address)):
+            yield f"{member.member_id} cannot be reached at {address}, which {problem}: give it another address"
     if found and directory.fault_model == CRASH:
         yield f"with the fault model {CRASH} one party that lies can have two blocks decided at one height"
     if found and directory.governance_threshold >= len(directory.governance):
         yield "all parties must sign: if one loses its governance key or refuses, the members never change again"
+
+
+def loopback_warnings(directory: Directory) -> Iterator[str]:
+    """Yield a warning for each loopback address, unless all addresses are: such a world runs on one machine."""
+    addresses = {member.member_id: address for member in directory.members if (address := address_of(member))}
+    if all(map(is_loopback, addresses.values())):
+        return
+    for member_id, address in addresses.items():
+        if is_loopback(address):
+            yield f"{member_id} has the loopback address {address}, which other machines cannot dial"
 
 
 def without(current: Directory, names: Collection[str]) -> DirectoryChanges:

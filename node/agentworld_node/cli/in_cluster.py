@@ -22,6 +22,7 @@ from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, Stat
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import read
 from agentworld_core.manifests.world_spec import UpdateStrategySpec
+from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.cluster import TRANSFER_TO, WORLD_LABEL
@@ -34,7 +35,8 @@ from agentworld_node.cli.auditing import GenesisHash, Region
 from agentworld_node.cli.commands import Output, print_line
 from agentworld_node.cli.kubectl import WORLDS, Kubectl
 from agentworld_node.cli.restoring import Bucket, Files, Height, Identity, Keys, NewKeys, lost_world
-from agentworld_node.cli.signing import confirm, write_draft
+from agentworld_node.cli.signing import ONE_GENESIS, write_draft
+from agentworld_node.cli.signing_prompt import confirm, with_own_names
 from agentworld_node.cli.world_view import print_world
 from agentworld_node.input_files import read_file
 from agentworld_node.local.state import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
@@ -184,19 +186,23 @@ def sign(
         raise NotFound("names no document that waits", field="--document", value=document or None, remedy=remedy)
     data = read_file(filename) if filename else base64.b64decode(waiting[document])
     draft = read_draft(data, file=str(filename or document))
+    # The file's copy of the membership directory is genuine if it has the hash that the World's own nodes report.
+    own_hash = ((found.get("status") or {}).get("directory") or {}).get("hash")
+    own = draft.current if draft.current is not None and directory_hash(draft.current) == own_hash else None
+    draft = with_own_names(draft, own)
     if draft.lacks():
         signer = _governance_key(kubectl, name, draft)
-        confirm(draft, output)
+        confirm(draft, output, own)
         draft = draft.signed(signer)
         if filename is not None:
-            write_draft(filename, draft)
+            draft = write_draft(filename, draft)
     patch = json.dumps({"binaryData": {draft.file_name: base64.b64encode(draft.encode()).decode()}})
     kubectl.run("patch", "configmap", f"{name}-unsigned", "--type=merge", "--patch-file=/dev/stdin", given=patch)
     facts = {"world": name, "document": draft.title, "missing": draft.missing()}
     says = f"signatures that are missing: {draft.missing()}" if draft.lacks() else "enough have signed it"
     if isinstance(draft.document, Genesis) and not draft.lacks():
         facts["genesis_hash"] = genesis_hash(draft.document)
-        says += f"; spec.join.genesisHash is {facts['genesis_hash']}"
+        says += f"; spec.join.genesisHash is {facts['genesis_hash']}. {ONE_GENESIS}"
     return Answer(facts, lambda: print_line(f"{name} has {draft.title}; {says}"))
 
 

@@ -22,21 +22,23 @@ from agentworld_client.system_errors import system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import check_id, id_like
-from agentworld_core.ledger.first_state import first_state
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP, World
+from agentworld_core.membership.addresses import check_address, is_loopback
 from agentworld_core.membership.cards import Card, read_invitation
 from agentworld_core.membership.directory import governance_of, is_shared
-from agentworld_core.membership.drafts import Draft, bare, read_draft, same_document
-from agentworld_core.membership.parties import address_of, governance_keys, parties, risks
-from agentworld_core.messages import Genesis, manifest_of, split_modules
+from agentworld_core.membership.drafts import Draft, bare, printable, read_draft, same_document
+from agentworld_core.membership.early_votes import EarlyVotes
+from agentworld_core.membership.parties import address_of, governance_keys, loopback_warnings, parties, risks
+from agentworld_core.messages import Genesis
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_shared, shared_genesis
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Data, Gateway, OutputOption, app, command
 from agentworld_node.cli.commands import print_line
 from agentworld_node.cli.local import default_base, local_worlds, remember, words_for
-from agentworld_node.cli.output import Output, console, errors, print_rows, value_text
+from agentworld_node.cli.output import Output, console, errors, print_rows
 from agentworld_node.cli.signing import CardArgument, Threshold, given_card, prepared
+from agentworld_node.cli.signing_prompt import describe_genesis_content
 from agentworld_node.cli.worlds import Detach, Port, up
 from agentworld_node.local.desired import DesiredState, declare
 from agentworld_node.local.founding import MAX_DRAFT_BYTES, meeting
@@ -186,10 +188,10 @@ def join(
 ) -> Answer | None:
     """Run your part of a shared world, and of no other than the invitation names.
 
-    It says who has founded it. As a founder you sign its genesis. Else you follow the world and get a card, and your
-    validator votes once the others have admitted that.
+    It lists the founders, and which have signed or voted. As a founder you sign its genesis. Else you follow the
+    world and get a card, and your validator votes once the others have admitted that.
     """
-    invited = read_invitation("".join(invitation), field="INVITATION")
+    invited = read_invitation(" ".join(invitation), field="INVITATION")
     if not (name or data):
         data = _only_party(new=True, invited_to=invited.genesis_hash)
     with _party(name, data, address or [], new=True) as party:
@@ -197,7 +199,8 @@ def join(
         async def agree() -> tuple[Genesis, bool]:
             async with meeting(party.home, party.topology, invited.peers) as met:
                 draft = await met.ask(invited)
-                _explain(draft)
+                votes = await met.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
+                _explain(draft, votes)
                 is_founder = _is_founder(party, draft)
                 if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
                     raise typer.Exit(FAILED)
@@ -220,6 +223,8 @@ def join(
 def _party(name: str | None, data: Path | None, addresses: list[str], *, new: bool = False) -> Iterator[Party]:
     """Yields a party, which is made where there is none; with ``new`` it must have no world yet."""
     name = name and check_id(name, field="NAME")
+    for address in addresses:
+        check_address(address, field="--address")
     folder = data or (default_base() / name if name else _only_party(new=new))
     home = WorldFolder(folder)
     stored, has_begun = home.manifests(), home.genesis() is not None
@@ -342,23 +347,29 @@ def _genesis_maker(
     return make
 
 
-def _explain(draft: Draft) -> None:
-    """Prints who founds a world, so that people compare it with what they have agreed on."""
+def _explain(draft: Draft, votes: EarlyVotes | None = None) -> None:
+    """Print the parties that a genesis lists, and for an invitation (with ``votes``) what each has provably done.
+
+    Cards are public, so anybody can list a party that never agreed. Only a signature or a vote shows that it took part.
+    """
     genesis = cast("Genesis", draft.document)
     directory, keys = genesis.directory, governance_keys(genesis.directory)
-    _say(
-        f"The world {genesis.world_id} is founded by these parties; {directory.governance_threshold} of them govern it."
-    )
+    _say(f"The genesis of {genesis.world_id} lists these parties; {directory.governance_threshold} of them govern it.")
     for party, members in parties(directory).items():
         where = ", ".join(address_of(member) or "no address" for member in members)
-        _say(f"  {party}: votes {sum(member.weight for member in members)}, governance key {keys[party]}, {where}")
-    if (earlier := first_state(genesis)) is not None:
-        _say(f"  state: that of {earlier.world_id} at height {earlier.height}")
-    for module in split_modules(genesis.modules)[0]:
-        manifest = manifest_of(module, "module")
-        _say(f"  rules: {value_text(manifest['module_id'])} {value_text(manifest['version'])}")
-    for risk in risks(directory):
-        _say(f"warning: {risk}")
+        facts = f"weight {sum(member.weight for member in members)}, governance key {keys[party]}, {where}"
+        if votes is not None:
+            facts += "; has signed it" if keys[party] in draft.signer_key_ids else "; has NOT signed it"
+        if votes is not None and votes.blocks:
+            has_voted = any(member.member_id in votes.member_ids for member in members)
+            facts += ", has voted" if has_voted else f", no vote seen up to block {votes.blocks}"
+        _say(printable(f"  {party}: {facts}"))
+    if votes is not None:
+        _say("Anybody can choose a name or list a card. Only a signature or a vote shows that a key's owner took part.")
+    for label, description in describe_genesis_content(genesis):
+        _say(printable(f"  {label}: {description}"))
+    for risk in (*risks(directory), *loopback_warnings(directory)):
+        _say(printable(f"warning: {risk}"))
 
 
 def _waiting() -> Callable[[Draft], None]:
@@ -366,10 +377,14 @@ def _waiting() -> Callable[[Draft], None]:
     said: list[str] = []
 
     def say(draft: Draft) -> None:
-        keys = governance_keys(cast("Genesis", draft.document).directory)
+        directory = cast("Genesis", draft.document).directory
+        keys, threshold = governance_keys(directory), directory.governance_threshold
         lack = draft.lacks()[0]
         names = ", ".join(party for party, key_id in keys.items() if key_id in [key.key_id for key in lack.keys])
-        if (says := f"waiting for {lack.count} more of {names} to join") not in said:
+        says = f"waiting for {lack.count} more of {names} to join"
+        if len(directory.signatures) >= threshold:
+            says = f"enough parties have joined; waiting for the second signature of {lack.count} more of {names}"
+        if says not in said:
             said.append(says)
             _say(says)
 
@@ -398,6 +413,8 @@ def _card_answer(made: Card) -> Answer:
         print_line(f"wrote {file}, the card of {made.party}, whose governance key is {made.governance.key_id}")
         if not all(address for _, address in rows):
             console.print("Without --address nobody can dial you: you have to reach a quorum of the others.")
+        for address in [address for _, address in rows if address and is_loopback(address)]:
+            print_line(f"warning: only this machine can dial {address}; parties elsewhere need another --address")
         print_line("Send it to who founds the world, or found it yourself: agentworld found WORLD CARD…")
 
     facts = {"party": made.party, "card": made.text(), "file": str(file), "governance_key_id": made.governance.key_id}

@@ -7,10 +7,9 @@ import dataclasses
 import functools
 import re
 import shlex
-import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, cast
 
 import typer
 
@@ -20,7 +19,7 @@ from agentworld_client.files import write_whole
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
-from agentworld_core.ledger.first_state import first_state
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import CARD, Card, read_card
 from agentworld_core.membership.directory import (
     DirectoryChanges,
@@ -31,15 +30,15 @@ from agentworld_core.membership.directory import (
     trusted_key_ids,
 )
 from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
-from agentworld_core.membership.parties import check_shares, key_names, majority, parties, risks, without
-from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
+from agentworld_core.membership.parties import check_shares, key_names, majority, parties, without
+from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text import decode_text
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, command, command_group
-from agentworld_node.cli.directories import differences
 from agentworld_node.cli.governance_keys import latest_directory
 from agentworld_node.cli.local import folder_behind, local_worlds
-from agentworld_node.cli.output import Output, console, print_pairs, print_rows, value_text
+from agentworld_node.cli.output import Output, console, print_pairs
+from agentworld_node.cli.signing_prompt import confirm, own_directory, print_risks, with_own_names
 from agentworld_node.input_files import read_file, typed_text
 from agentworld_node.local.home import UNSIGNED, WorldFolder, locked
 
@@ -54,6 +53,7 @@ Threshold = Annotated[
 ]
 CardArgument = typer.Argument(metavar="CARD", help="The file of a card, or its text.")
 MAX_CARD_BYTES = 1024 * 1024
+ONE_GENESIS = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
 
 
 @command(prepare_app)
@@ -158,7 +158,7 @@ async def remove(
 
 def given_card(given: str) -> Card:
     """Returns the card in a file, or the one that was pasted."""
-    if given.lstrip().startswith(CARD) and len(given) > 255:
+    if CARD in given.lower() and len(given) > 255:
         return read_card(given, field="CARD")
     return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
 
@@ -194,22 +194,19 @@ def sign(
 ) -> Answer:
     """Show what a document says, and add your signature to it. It needs no network.
 
-    Of several copies, the first gets the signatures of all.
+    Of several copies, the first gets the signatures of all. A complete genesis stays unchanged, because another
+    signature would change its hash.
     """
     draft = _read(file)
     signers = [key_files.load(key)] if key else _keys_here(draft, file[0])
-    confirm(draft, output)
-    draft = functools.reduce(Draft.signed, signers, draft)
-    write_draft(file[0], draft)
+    own = None
+    if isinstance(draft.document, Revocation):
+        own = own_directory(draft.document.world_id, [signer.key_id for signer in signers])
+    draft = with_own_names(draft, own)
+    if not draft.is_final:
+        confirm(draft, output, own)
+    draft = write_draft(file[0], functools.reduce(Draft.signed, signers, draft))
     return _answer(draft, file[0], "signed")
-
-
-def confirm(draft: Draft, output: Output) -> None:
-    """Shows people what they are to sign, and asks them at a terminal."""
-    if output is not Output.json:
-        _explain(draft)
-        if sys.stdin.isatty() and not typer.confirm("Sign it?"):
-            raise typer.Exit(FAILED)
 
 
 def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
@@ -243,6 +240,8 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     place = file[0] if folder is None else _unsigned(folder) / draft.file_name
     if place.exists() and place not in file:
         draft = _read([*file, place])
+    if isinstance(draft.document, Revocation):
+        draft = with_own_names(draft, own_directory(draft.document.world_id))
     if draft.is_shared and not isinstance(draft.document, Genesis):
         if not draft.document.signatures:
             remedy = f"agentworld governance sign {shlex.quote(str(file[0]))}"
@@ -252,7 +251,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
         if folder is not None:
             write_draft(place, draft)  # nodes forget it in a minute, and without a quorum no home takes it from them
         return _answer(draft, file[0], "offered")
-    write_draft(place, draft)
+    draft = write_draft(place, draft)
     return _answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
 
 
@@ -269,19 +268,42 @@ def _read(files: Sequence[Path]) -> Draft:
     for path, copy in zip(files[1:], copies, strict=True):
         if not same_document(first, copy):
             raise InvalidField(f"is another document than {files[0]}", field=str(path), remedy="sign them one by one")
+        if first.is_shared and first.is_final and copy.is_final and first.document != copy.document:
+            hashes = " and ".join(genesis_hash(cast("Genesis", item.document)) for item in (first, copy))
+            raise InvalidField(
+                f"was completed separately from another copy, so there are two genesis hashes: {hashes}",
+                field=str(path),
+                remedy="give all parties the same copy; if a party already runs, use the one that it has",
+            )
         first = first.merged(copy)
     return first
 
 
-def write_draft(path: Path, draft: Draft) -> None:
-    """Writes a document into a file; InvalidField where that fails."""
+def write_draft(path: Path, draft: Draft) -> Draft:
+    """Write a document to a file, and return the document that the file then holds.
+
+    If the file holds a complete copy of the same genesis, it stays unchanged. Others may have completed that copy while
+    this signer was reading the prompt, and parties may be using its hash already.
+    """
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         # There the home of a world writes too.
         with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
+            stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
+            if stored is not None and stored.is_final and same_document(stored, draft):
+                return stored
             write_whole(path, draft.encode(), mode=0o600)
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
+    return draft
+
+
+def _stored_draft(path: Path) -> Draft | None:
+    """Return the document in a file that is about to be overwritten, or None if it does not hold one."""
+    try:
+        return read_draft(path.read_bytes(), file=str(path))
+    except (FileNotFoundError, InvalidField):
+        return None
 
 
 def prepared(draft: Draft, out: Path | None) -> Answer:
@@ -295,6 +317,9 @@ def _answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
     missing = draft.missing()
     then = "" if state == "submitted" else _next(draft, path, state)
     facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
+    if isinstance(draft.document, Genesis) and draft.is_final:
+        facts["genesis_hash"] = genesis_hash(draft.document)
+        then += f"\n{ONE_GENESIS}" if draft.is_shared else ""
 
     def for_people() -> None:
         print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])
@@ -330,27 +355,7 @@ def _unsigned(folder: Path) -> Path:
 def _warn(draft: Draft) -> None:
     """Prints the risks of a directory, or that the world trusts no key which a revocation names: it may be mistyped."""
     said, current = draft.document, draft.current
-    for risk in risks(said) if isinstance(said, Directory) else ():
-        console.print(f"warning: then {risk}", markup=False)
+    if isinstance(said, Directory):
+        print_risks(said)
     if isinstance(said, Revocation) and current is not None and said.key_id not in trusted_key_ids(current):
         console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")
-
-
-def _explain(draft: Draft) -> None:
-    """Prints what a document says, so that people sign only what they have seen."""
-    said = draft.document
-    console.print(f"You are asked to sign {draft.title}.", markup=False)
-    if isinstance(said, Revocation):
-        console.print("From then on no node takes anything that this key signs. It cannot be undone.")
-        _warn(draft)
-        return
-    before = None if isinstance(said, Genesis) else draft.current
-    after = said.directory if isinstance(said, Genesis) else said
-    rows = [[item["what"], item["before"], item["after"]] for item in differences(before, after)]
-    if isinstance(said, Genesis) and (earlier := first_state(said)) is not None:
-        rows.append(["state", None, f"that of {earlier.world_id} at height {earlier.height}"])
-    for module in split_modules(said.modules)[0] if isinstance(said, Genesis) else ():
-        manifest = manifest_of(module, "module")
-        rows.append([f"module {value_text(manifest['module_id'])}", None, f"version {value_text(manifest['version'])}"])
-    print_rows(["What", "Now", "Then"], rows, empty="it changes nothing")
-    _warn(draft)

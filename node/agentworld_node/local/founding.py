@@ -7,17 +7,20 @@ of a running world answer the same request with theirs. Nobody is believed: the 
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import functools
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import cast
 
 from agentworld_client.signatures import governance_signers
+from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import Invitation
 from agentworld_core.membership.drafts import Draft, bare, read_draft
-from agentworld_core.messages import Genesis
+from agentworld_core.membership.early_votes import EarlyVotes, verify_early_votes
+from agentworld_core.messages import Blocks, Genesis, GetBlocks
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_founded_together
 from agentworld_node.consensus.board import FOUNDING
@@ -25,6 +28,7 @@ from agentworld_node.local.fleet import listening_at
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.network.port import MIB, Network, Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from agentworld_node.sync.blocks import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
 
 MAX_DRAFT_BYTES = 4 * MIB
 """A genesis travels in one request."""
@@ -32,6 +36,7 @@ ANSWER_SECONDS = 30.0
 STARTS_SECONDS = 120.0
 """With the last signature the founder leaves the meeting, and answers again once its node has started."""
 POLL_SECONDS = 0.25
+PEERS_ASKED_FOR_VOTES, VOTES_SECONDS = 3, 5.0
 
 
 class Meeting:
@@ -45,22 +50,41 @@ class Meeting:
     async def collect(self, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
         """Returns a genesis once enough founders have signed it, by ``agentworld join`` or in ``unsigned``."""
 
-        def take(data: bytes, source: str) -> Draft:
-            nonlocal draft
-            draft = self._signed(draft.merged(read_draft(data, file=source)) if data else draft)
-            return draft
-
         async def answer(peer_id: str, data: bytes) -> bytes:
-            return take(data, peer_id).encode()
+            nonlocal draft
+            draft = self._store(draft, read_draft(data, file=peer_id) if data else None)
+            return draft.encode()
 
         self._network.serve(FOUNDING, answer)
-        while True:
-            found = self._home.unsigned()
-            if not take(found.get(draft.file_name, b""), draft.file_name).lacks():
-                return cast("Genesis", draft.document)
-            self._home.save_unsigned({draft.file_name: draft.encode()}, before=found)
-            waits(draft)
+        while not (draft := self._store(draft, None)).is_final:
+            waits(self._signed(draft))
             await asyncio.sleep(POLL_SECONDS)
+        return cast("Genesis", draft.document)
+
+    def _store(self, draft: Draft, received: Draft | None) -> Draft:
+        """Merge the file in ``unsigned`` and a received copy into the draft, then store and return the result.
+
+        No party sees a complete genesis before it is on disk. Otherwise a founder that crashed would complete another
+        one, with other signatures, after its restart.
+        """
+        name, files = draft.file_name, self._home.unsigned()
+        merged = draft.merged(read_draft(files[name], file=name)) if name in files else draft
+        merged = self._signed_by_founder(merged if received is None else merged.merged(received))
+        self._home.save_unsigned({name: merged.encode()}, before=files)
+        # If a person has signed the file meanwhile, it was not overwritten. The next poll merges it.
+        return merged if self._home.unsigned().get(name) == merged.encode() else draft
+
+    def _signed_by_founder(self, draft: Draft) -> Draft:
+        """Sign the first round at once, and the second round only as its last signer.
+
+        The draft that others see then lacks at least two signatures. So a party that signs a copy of the file cannot
+        complete a second genesis while the others complete one here.
+        """
+        signed = self._signed(draft)
+        if signed.is_final:
+            return signed
+        genesis, with_own = cast("Genesis", draft.document), cast("Genesis", signed.document)
+        return dataclasses.replace(draft, document=dataclasses.replace(genesis, directory=with_own.directory))
 
     async def ask(self, invitation: Invitation, copy: Draft | None = None) -> Draft:
         """Returns the genesis of an invitation as a peer has it; the founder takes the signatures of a copy."""
@@ -89,6 +113,19 @@ class Meeting:
         remedy = "see that `agentworld found`, or the world, runs there, and that no firewall closes these ports"
         raise NotAvailable(f"nobody answers at {where or 'the address of this party'}", remedy=remedy)
 
+    async def early_votes(self, genesis: Genesis) -> EarlyVotes:
+        """Fetch the first blocks from a peer, and return the members that have provably voted for them."""
+        question = encode(GetBlocks(genesis.world_id, 1, BLOCKS_PER_REQUEST))
+        for peer_id in self._network.connected()[:PEERS_ASKED_FOR_VOTES]:
+            try:
+                answer = await self._network.request(peer_id, GET_BLOCKS, question, timeout=VOTES_SECONDS)
+                bundles = decode(Blocks, answer, limit=2 * BYTES_PER_ANSWER).bundles
+            except AgentWorldError:
+                continue  # This peer is still founding the world, or has pruned these blocks.
+            if (votes := verify_early_votes(genesis, bundles)).blocks:
+                return votes
+        return EarlyVotes()
+
     async def agree(self, invitation: Invitation, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
         """Returns the genesis once it is complete; a founder signs it meanwhile, as often as that takes."""
         while draft.lacks():
@@ -98,8 +135,8 @@ class Meeting:
         return cast("Genesis", draft.document)
 
     def _signed(self, draft: Draft) -> Draft:
-        """Returns a genesis with the signature of this party; one that is complete stays as it is, and so its hash."""
-        signers = [signer for signer in self._signers if draft.lacks() and draft.may_sign(signer.key_id)]
+        """Returns a genesis with the signature of this party, unless it is complete."""
+        signers = [signer for signer in self._signers if draft.may_sign(signer.key_id)]
         return functools.reduce(Draft.signed, signers, draft)
 
 

@@ -356,8 +356,7 @@ async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_other
 
 async def test_people_are_told_once_who_has_to_sign_and_not_to_sign_again(world: Shared) -> None:
     draft = world.admitting(world.join("eve").card())
-    assert [part[:6] for part in draft.missing().split(" and ")] == ["3 more", "1 more"]
-    assert draft.missing().count(world["eve"].signer.key_id) == 1
+    assert draft.missing() == "3 more of ada, bo, cy, di must sign; eve signs by joining"
     world["ada"].sign(draft)
     await world.rounds(2)
     assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]

@@ -321,7 +321,7 @@ async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, t
     words = harness.message("World", "aurora", "Progressing").partition("Next: kubectl agentworld sign ")[2].split()
     assert f"name {words[-1]}" in sign(cluster, harness, tmp_path, "--document", "other.cbor").output
     shown = sign(cluster, harness, tmp_path, *words).output
-    assert ("eve-0" in shown, "signatures that are missing: 1 more of" in shown) == (True, True)
+    assert ("eve-0" in shown, "signatures that are missing: bob must sign" in shown) == (True, True)
     assert "lacks no signature that aurora can give" in sign(cluster, harness, tmp_path, *words).output
     await harness.settle()
     harness.nodes.cosign("bob")

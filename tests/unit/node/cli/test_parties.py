@@ -24,7 +24,7 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.signing import given_card
 from agentworld_node.local import founding
 from agentworld_node.local.processes import free_port
-from tests.unit.membership.parties import Shared, party
+from tests.unit.membership.parties import Party, Shared, SharedChain, party
 
 
 @pytest.fixture(autouse=True)
@@ -58,10 +58,52 @@ def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() ->
     assert [member.member_id for member in given_card("ada.card").members] == ["ada-0", "ada-1"]
 
 
-@pytest.mark.parametrize("address", ["ada.example", "http://ada.example:4001", "ada.example:70000", "::1:4001"])
+@pytest.mark.parametrize(
+    "address",
+    [
+        *("ada.example", "http://ada.example:4001", "ada.example:70000", "::1:4001", "ada..example:4001"),
+        *("0.0.0.0:4001", "[::]:4001", "[::ffff:0.0.0.0]:4001", "224.0.0.1:4001", "255.255.255.255:4001"),
+        *("198.18.0.256:4001", "198.18.1:4001", "[fe80::1]:4001", "[1:2]:4001"),
+    ],
+)
 def test_a_wrong_address_makes_nothing(address: str, tmp_path: Path) -> None:
-    assert "host:port" in refused("card", "ada", "--address", address)
+    message = refused("card", "ada", "--address", address)
+    assert "--address" in message
+    assert "host:port" in message
     assert not list(tmp_path.iterdir())
+
+
+def test_a_loopback_address_gets_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "warning: only this machine" in run("card", "ada", "--address", "localhost:4001").output
+    assert "warning" not in run("card", "bo", "--address", "bo.example:4001").output
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
+    assert "warning: ada-0 has the loopback address" in run("found", "shared", "ada.card", "bo.card").output
+
+
+def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path) -> None:
+    manifest = party("ada", join={"addresses": ["0.0.0.0:4001"]})
+    texts = [Party(tmp_path / "ada", SharedChain(), manifest).card().text()]
+    texts.append(Party(tmp_path / "bo", SharedChain(), party("bo")).card().text())
+    assert "warning: ada-0 cannot be reached at 0.0.0.0:4001" in run("found", "shared", *texts).output
+
+
+@pytest.mark.parametrize(
+    "template",
+    ["Here is my card: {}.", "({})", "<{}>", "*{}*", "$ {}", "{}\n\nBest regards\nAda", "{0}\n> {0}", "_{}_\u200b"],
+)
+def test_cards_and_invitations_are_found_in_surrounding_text(template: str) -> None:
+    text = card("ada")["card"]
+    assert given_card(template.format("\n".join(textwrap.wrap(text, 70)))) == given_card(text)
+    invitation = Invitation(world_id="shared", genesis_hash="0" * 64, peers=["ada.example:4001"])
+    assert read_invitation(template.format(invitation.text()), field="INVITATION") == invitation
+
+
+def test_a_reply_that_quotes_another_card_is_refused() -> None:
+    own, quoted = card("ada")["card"], card("bo")["card"]
+    with pytest.raises(InvalidField, match="several different"):
+        read_card(f"Mine: {own}\n> {quoted}", field="CARD")
+    with pytest.raises(InvalidField, match="a part of it is missing"):
+        read_card(f"Mine: {own[:-9]}\n> {quoted}", field="CARD")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -81,7 +123,7 @@ def test_a_card_that_was_cut_or_changed_is_refused() -> None:
         dataclasses.replace(whole, members=(dataclasses.replace(member, weight=9),)).text(): "has not signed",
         dataclasses.replace(whole, signatures=whole.signatures[:-1]).text(): "has not signed",
         dataclasses.replace(whole, members=(member, *other.members)).text(): "not those of one party",
-        "aw1abc": "does not begin with awcard1",
+        "aw1abc": "no word that starts with awcard1",
     }.items():
         with pytest.raises(InvalidField, match=says):
             read_card(wrong, field="CARD")

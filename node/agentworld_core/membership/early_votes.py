@@ -1,0 +1,35 @@
+"""Verification of which founders have voted, for a party that has only the genesis."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.ledger.block import block_hash_of
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.ledger.validate import check_alone
+from agentworld_core.messages import BlockBundle, Genesis
+
+
+@dataclass(frozen=True)
+class EarlyVotes:
+    """The number of verified blocks, from block 1 on, and the members with a vote in their commit certificates."""
+
+    blocks: int = 0
+    member_ids: frozenset[str] = frozenset()
+
+
+def verify_early_votes(genesis: Genesis, bundles: Iterable[BlockBundle]) -> EarlyVotes:
+    """Collect the voters of the leading blocks that descend from the genesis and that its members have certified."""
+    votes, parent_hash = EarlyVotes(), genesis_hash(genesis)
+    for bundle in bundles:
+        if bundle.block.prev_block_hash != parent_hash:
+            break
+        try:
+            check_alone(bundle, genesis.directory)
+        except AgentWorldError:
+            break  # The block is of a later epoch, or forged. Either way it proves nothing here.
+        voters = {vote.validator_id for vote in bundle.certificate.votes}
+        votes, parent_hash = EarlyVotes(votes.blocks + 1, votes.member_ids | voters), block_hash_of(bundle.block)
+    return votes

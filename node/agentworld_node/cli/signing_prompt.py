@@ -1,0 +1,156 @@
+"""The prompt that a person reads before signing a governance document.
+
+Anybody can edit a document file, so the prompt presents as fact only two kinds of information: the content that the
+signature covers, and the content of the signer's own membership directory. A proposed directory contains the hash of
+its predecessor, so its signature also covers the predecessor in the file. The signature of a revocation does not.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from collections.abc import Collection
+
+import typer
+
+from agentworld_core.errors import InvalidField
+from agentworld_core.hashing import content_id
+from agentworld_core.ledger.first_state import first_state
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import trusted_key_ids
+from agentworld_core.membership.drafts import Draft, printable
+from agentworld_core.membership.parties import key_names, loopback_warnings, risks
+from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
+from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.directories import differences
+from agentworld_node.cli.local import local_worlds
+from agentworld_node.cli.output import Output, console, errors, print_rows, value_text
+from agentworld_node.local.home import WorldFolder
+
+
+def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Directory | None:
+    """Return the newest membership directory that this machine has stored for a world, or None.
+
+    Two worlds can have the same ID. We therefore skip a world that none of the signer's keys governs, and return None
+    if the remaining ones have different geneses.
+    """
+    directories: list[Directory] = []
+    genesis_hashes: set[str] = set()
+    for world in local_worlds():
+        home = WorldFolder(world.folder)
+        try:
+            genesis = home.genesis()
+        except InvalidField as error:
+            # The damaged files of another world must not keep a person from signing.
+            errors.print(f"warning: {error}", markup=False)
+            continue
+        if genesis is None or genesis.world_id != world_id:
+            continue
+        directory = home.last_directory() or genesis.directory
+        if not signer_key_ids or any(key.key_id in signer_key_ids for key in directory.governance):
+            directories.append(directory)
+            genesis_hashes.add(genesis_hash(genesis))
+    return max(directories, key=lambda directory: directory.epoch) if len(genesis_hashes) == 1 else None
+
+
+def with_own_names(draft: Draft, own: Directory | None) -> Draft:
+    """Return a revocation with the key names of the signer's own membership directory; other drafts need none."""
+    if own is None or not isinstance(draft.document, Revocation):
+        return draft
+    validator_keys = {key.key_id: member.member_id for member in own.members for key in member.keys}
+    return dataclasses.replace(draft, names=validator_keys | key_names(own))
+
+
+def confirm(draft: Draft, output: Output, own: Directory | None) -> None:
+    """Show the document, and ask for confirmation if there is a terminal."""
+    if output is Output.json:
+        return
+    _print(f"You are asked to sign {draft.title}.")
+    document = draft.document
+    if not isinstance(document, Genesis):
+        _print("The reason in parentheses is the proposer's own text, and has no effect.")
+    if isinstance(document, Revocation):
+        _describe_revocation(draft, document, own)
+    elif isinstance(document, Directory):
+        _print_changes(_directory_rows(draft.current, document))
+        print_risks(document)
+    else:
+        _print_changes([*_directory_rows(None, document.directory), *_genesis_rows(document)])
+        signers = [draft.names.get(key_id) or draft.name_of(key_id) for key_id in draft.signer_key_ids]
+        _print(f"Being listed does not mean having agreed. Valid signatures so far: {', '.join(signers) or 'none'}.")
+        print_risks(document.directory)
+    if sys.stdin.isatty() and not typer.confirm("Sign it?"):
+        raise typer.Exit(FAILED)
+
+
+def print_risks(directory: Directory) -> None:
+    """Print the risks of running a world with this membership directory."""
+    for risk in (*risks(directory), *loopback_warnings(directory)):
+        _print(f"warning: then {risk}")
+
+
+def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
+    """Return the initial state and the modules of a genesis, each as a label and a description."""
+    content = []
+    if (state := first_state(genesis)) is not None:
+        origin = f"{state.world_id} at height {state.height}"
+        content.append(("state", f"root {state.state_root}, said to be that of {origin} (unverified)"))
+    for module in split_modules(genesis.modules)[0]:
+        manifest = manifest_of(module, "module")
+        description = f"version {value_text(manifest['version'])}, code hash {content_id(module.code)}"
+        content.append((f"module {value_text(manifest['module_id'])}", description))
+    return content
+
+
+def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | None) -> None:
+    key_id = revocation.key_id
+    _print("From then on no node takes anything that this key signs. It cannot be undone.")
+    if own is not None and key_id in trusted_key_ids(own):
+        purpose = "a governance key" if any(key.key_id == key_id for key in own.governance) else "a validator key"
+        owner, claimed = draft.names.get(key_id), draft.claimed_names.get(key_id)
+        of_owner = f" of {owner}" if owner else ""
+        _print(f"Your own membership directory (epoch {own.epoch}) lists it as {purpose}{of_owner}.")
+        # A party's name is also a correct label for a key of its validator "<party>-<number>".
+        if owner and claimed and claimed not in (owner, owner.rpartition("-")[0]):
+            _print(f'warning: the file attributes this key to "{claimed}". Ask the sender before you sign.')
+        return
+    cause = "has no copy of the world's membership directory"
+    if own is not None:
+        cause = f"has epoch {own.epoch} of the membership directory, which does not list the key"
+    _print(f"warning: this machine cannot verify whose key this is: it {cause}.")
+    _print("Look the key ID up with `agentworld keys list` at a node that you trust.")
+    if draft.current is not None and key_id not in trusted_key_ids(draft.current):
+        _print("The world trusts no key with this id, according to the file (unverified).")
+
+
+def _directory_rows(before: Directory | None, after: Directory) -> list[list[str | None]]:
+    """Return all differences, including the fields that ``agentworld directory diff`` leaves out."""
+    rows = [[item["what"], item["before"], item["after"]] for item in differences(before, after)]
+    if before is None:
+        return rows
+    roles_before = {member.member_id: member.roles for member in before.members}
+    for member in after.members:
+        old_roles = roles_before.get(member.member_id, member.roles)
+        if _without_labels(old_roles) != _without_labels(member.roles):
+            rows.append([f"member {member.member_id}, roles", *map(_without_labels, (old_roles, member.roles))])
+    if before.activation_delay != after.activation_delay:
+        rows.append(["activation delay", f"{before.activation_delay} blocks", f"{after.activation_delay} blocks"])
+    return rows
+
+
+def _without_labels(roles: Collection[str]) -> str:
+    return ", ".join(role for role in roles if "=" not in role) or "none"
+
+
+def _genesis_rows(genesis: Genesis) -> list[list[str | None]]:
+    parameters = [(f"parameter {name}", str(value)) for name, value in dataclasses.asdict(genesis.parameters).items()]
+    return [[label, None, value] for label, value in (*parameters, *describe_genesis_content(genesis))]
+
+
+def _print_changes(rows: list[list[str | None]]) -> None:
+    escaped = [[cell and printable(cell) for cell in row] for row in rows]
+    print_rows(["What", "Now", "Then"], escaped, empty="it changes nothing")
+
+
+def _print(line: str) -> None:
+    console.print(printable(line), markup=False)
