@@ -205,6 +205,8 @@ class MemberSeen:
     in_step: bool = _said(_flag)
     clock_offset_ms: int | None = _said(_offset)
     """How far its clock is ahead of this node's; None if it is not connected, or runs version 0.1.0."""
+    other_genesis_hash: str = _said(_hash)
+    """The genesis hash that it last reported, if that differs from this node's."""
 
 
 def _members_seen(value: object) -> tuple[MemberSeen, ...]:

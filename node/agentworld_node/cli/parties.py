@@ -19,13 +19,14 @@ from agentworld_client.files import write_whole
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.party import card_of, invitation_to
 from agentworld_client.system_errors import system_refused
+from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import check_id, id_like
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP, World
 from agentworld_core.membership.addresses import check_address, is_loopback
-from agentworld_core.membership.cards import Card, read_invitation
+from agentworld_core.membership.cards import Card, Invitation, read_invitation
 from agentworld_core.membership.directory import governance_of, is_shared
 from agentworld_core.membership.drafts import Draft, bare, printable, read_draft, same_document
 from agentworld_core.membership.early_votes import EarlyVotes
@@ -42,6 +43,7 @@ from agentworld_node.cli.signing_prompt import describe_genesis_content
 from agentworld_node.cli.worlds import Detach, Port, up
 from agentworld_node.local.desired import DesiredState, declare
 from agentworld_node.local.founding import MAX_DRAFT_BYTES, meeting
+from agentworld_node.local.genesis_replacement import set_aside_genesis_data
 from agentworld_node.local.home import EDITABLE, WorldFolder, write_file
 from agentworld_node.local.manifests import first_modules, parse_documents, read_manifests
 from agentworld_node.local.record import Lock
@@ -52,6 +54,14 @@ Addresses = Annotated[
         "--address",
         metavar="HOST:PORT",
         help="Where the others reach your validator, which listens on this port; once for each validator.",
+    ),
+]
+
+ReplaceGenesis = Annotated[
+    bool,
+    typer.Option(
+        "--replace-genesis",
+        help="Repair GenesisMismatch: switch a stopped party without blocks to the invitation's copy of its genesis.",
     ),
 ]
 
@@ -78,14 +88,18 @@ class Party:
 
     def begin(self, genesis: Genesis, peers: Sequence[str]) -> None:
         """Makes the folder that of a world; its manifests name the genesis before it is there."""
+        self.pin(genesis, peers)
+        self.home.save_genesis(genesis)
+        self.home.save_unsigned({}, before=self.home.unsigned())
+
+    def pin(self, genesis: Genesis, peers: Sequence[str]) -> None:
+        """Verify the genesis, and write its hash and the peers into the party's manifests."""
         pinned = genesis_hash(genesis)
         check_shared(genesis, world_id=genesis.world_id, pinned=pinned)
         join = {"genesisHash": pinned, "peers": list(dict.fromkeys(peers))}
         manifests = _edited(self.declared.manifests(), {"worldId": genesis.world_id}, join)
         self.home.save_manifests(manifests)
         write_file(self.home.folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
-        self.home.save_genesis(genesis)
-        self.home.save_unsigned({}, before=self.home.unsigned())
 
 
 @command(app)
@@ -181,6 +195,7 @@ def join(
         typer.Option("--as", metavar="NAME", help="The name of your party; default: of your card, or of this machine."),
     ] = None,
     address: Addresses = None,
+    replace_genesis: ReplaceGenesis = False,
     data: Data = None,
     port: Port = None,
     detach: Detach = False,
@@ -192,6 +207,10 @@ def join(
     world and get a card, and your validator votes once the others have admitted that.
     """
     invited = read_invitation(" ".join(invitation), field="INVITATION")
+    if replace_genesis:
+        with _party(name, data, address or []) as party:
+            _replace_genesis(party, invited)
+        return up(data=party.home.folder, port=port, detach=detach, output=output)
     if not (name or data):
         data = _only_party(new=True, invited_to=invited.genesis_hash)
     with _party(name, data, address or [], new=True) as party:
@@ -214,6 +233,39 @@ def join(
                 f"You vote once you are admitted. Send {file} to any party, for `agentworld governance prepare admit`."
             )
     return up(data=party.home.folder, port=port, detach=detach, output=output)
+
+
+def _replace_genesis(party: Party, invitation: Invitation) -> None:
+    """Switch a party to a copy of its genesis with other signatures. The replaced files are kept."""
+    home, old = party.home, party.home.genesis()
+    if old is None:
+        raise InvalidField("has no genesis to replace", field=str(home.folder), remedy="leave --replace-genesis out")
+    if invitation.genesis_hash == genesis_hash(bare(old)):
+        remedy = "ask a party that has the agreed genesis for the output of `agentworld invite`"
+        raise InvalidField("is that of the founding, which fits every copy", field="INVITATION", remedy=remedy)
+
+    async def fetch() -> Genesis:
+        async with meeting(home, party.topology, invitation.peers) as met:
+            return cast("Genesis", (await met.ask(invitation)).document)
+
+    lock = Lock(home.folder)
+    lock.acquire()
+    try:
+        new = old if invitation.genesis_hash == genesis_hash(old) else asyncio.run(fetch())
+        if bare(new) != bare(old):
+            remedy = "to join it as a new party, leave --replace-genesis out and choose another name with --as"
+            raise InvalidField("is for another world, not for a copy of this one", field="INVITATION", remedy=remedy)
+        if new != old:
+            check_shared(new, world_id=old.world_id, pinned=invitation.genesis_hash)
+            backup_dir = home.folder / f"replaced-genesis-{unix_ms()}"
+            set_aside_genesis_data(sorted(home.folder.glob("nodes/*/data")), backup_dir)
+            write_file(backup_dir / home.genesis_file.name, encode(old))
+            write_file(home.genesis_file, encode(new))
+            _say(f"The genesis is now {invitation.genesis_hash}. The replaced files are in {backup_dir}.")
+        # If the command is interrupted before this step, `up` refuses to start, and repeating the command completes it.
+        party.pin(new, invitation.peers)
+    finally:
+        lock.release()
 
 
 # The party of this machine

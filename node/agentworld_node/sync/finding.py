@@ -26,6 +26,7 @@ from agentworld_node.network.discovery import CachedLookups
 from agentworld_node.network.port import Network, Peer, RequestFailed
 from agentworld_node.sync.asking import REQUEST_SECONDS
 from agentworld_node.sync.blocks import GET_BLOCKS, HEAD_LIMIT, Synchronizer
+from agentworld_node.sync.genesis_check import GenesisCheck
 from agentworld_node.sync.healing import BlobHealer
 
 log = logging.getLogger(__name__)
@@ -74,11 +75,15 @@ class PeerFinder:
         self._wanted = 0  # the block that they were to give
         self._epochs = start_behind(self.ledger.chain)
         self._restored: Sequence[Directory] = ()
+        self.genesis_check = GenesisCheck(
+            self.ledger.genesis, self.ledger.genesis_hash, self.network, on_result=self.sync.presence.note_genesis
+        )
 
     def start(self, tasks: asyncio.TaskGroup) -> None:
         """Keeps the newest head and the list of directories for others, provides and finds until the group ends."""
         self.network.discovery.keep(head_key(self._world_id), self._height_of)
         self.network.discovery.keep(membership_key(self._world_id), self._epoch_of)
+        self.genesis_check.start()
         if self.findable:
             tasks.create_task(self._provide_forever(), name="provide")
         tasks.create_task(self._find_forever(), name="find-peers")
@@ -179,7 +184,7 @@ class PeerFinder:
 
         refused = list(filter(is_refused, scores.banned(now)))
         scores.kept = frozenset((*connected, *refused))
-        self.network.admit(known, banned=refused)
+        self.network.admit(known, banned=[*refused, *self.genesis_check.refused()])
 
     async def _admit_forever(self) -> None:
         asked: tuple[str, ...] = ()
@@ -201,6 +206,8 @@ class PeerFinder:
         except AgentWorldError as error:
             if isinstance(error, RequestFailed) and error.remote_code == WrongWorld.code:
                 self.sync.asker.scores.ban(peer_id, CONNECTION, monotonic_ms(), why="it is of another world")
+                return
+        await self.genesis_check.ask(peer_id, is_known=peer_id in self.known())
 
     def _snapshot_key(self) -> list[str]:
         height = self.ledger.height

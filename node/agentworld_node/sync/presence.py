@@ -23,6 +23,7 @@ class Presence:
         self._ledger = ledger
         self._network = network
         self._heard: dict[str, tuple[int, int, bool]] = {}  # by peer: its height, when, and whether it was connected
+        self._other_genesis: dict[str, str] = {}  # by peer ID, for members only
         self._began_at = ledger.height
         self._heights = deque[int](maxlen=_TICKS)
 
@@ -31,6 +32,12 @@ class Presence:
         is_connected = peer_id in self._network.connected()
         if is_connected or any(member.peer_id == peer_id for member in self._members()):
             self._heard[peer_id] = (height, monotonic_ms(), is_connected)
+
+    def note_genesis(self, peer_id: str, other_hash: str) -> None:
+        """Record that a member has another genesis hash than this node, or the same one if the hash is empty."""
+        self._other_genesis.pop(peer_id, None)
+        if other_hash and any(member.peer_id == peer_id for member in self._members()):
+            self._other_genesis[peer_id] = other_hash
 
     def tick(self, height: int | None) -> None:
         """Notes the height of the world, None while that is not known, and forgets strangers that have left."""
@@ -56,5 +63,12 @@ class Presence:
             # A connection that ends says at once what silence says only later.
             is_there = monotonic_ms() - heard_ms < HEARD_MS and (is_connected or not was_connected)
         has_key = any(key.key_id not in self._ledger.revocations for key in member.keys)
-        in_step = is_there and has_key and height >= needed
-        return MemberSeen(node_id=member.member_id, height=height, connected=is_connected, in_step=in_step)
+        other_hash = self._other_genesis.get(member.peer_id, "")
+        in_step = is_there and has_key and height >= needed and not other_hash
+        return MemberSeen(
+            node_id=member.member_id,
+            height=height,
+            connected=is_connected,
+            in_step=in_step,
+            other_genesis_hash=other_hash,
+        )

@@ -60,7 +60,16 @@ DOCUMENT: dict[str, Any] = {
     "proposer": {"beat_problem": "the beat is postponed", "action_problem": "an action was set aside"},
     "mempool": {"actions": 6},
     "peers": {"connected": ["12D4", "12D5"], "expected": 3},
-    "members": [{"node_id": "aurora-1", "height": 7, "connected": True, "in_step": True, "clock_offset_ms": -12}],
+    "members": [
+        {
+            "node_id": "aurora-1",
+            "height": 7,
+            "connected": True,
+            "in_step": True,
+            "clock_offset_ms": -12,
+            "other_genesis_hash": "",
+        }
+    ],
     "open_proposals": [{"number": 3, "state": "shadowed", "key_ids": ["ab" * 16]}],
     "storage": {
         "state": "ok",

@@ -1,0 +1,106 @@
+"""Compare the genesis hash with each peer that connects, and refuse the peers that have another one.
+
+Two geneses can have the same world ID, members and keys, and differ only in their signatures. Their nodes accept each
+other's votes and reject each other's blocks, so without this check they would look healthy and never commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from agentworld_client.clock import monotonic_ms
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.ids import protocol
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import is_shared
+from agentworld_core.membership.drafts import read_draft
+from agentworld_core.messages import Genesis
+from agentworld_node.async_tools import rest
+from agentworld_node.consensus.board import FOUNDING
+from agentworld_node.network.port import Network, ProtocolUnavailable
+from agentworld_node.sync.asking import REQUEST_SECONDS
+
+log = logging.getLogger(__name__)
+
+COMPARE_GENESIS = protocol("compare_genesis")
+HASH_BYTES = 32
+# A peer can show that it has replaced its genesis only over a new connection. The refusal is therefore short, and is
+# renewed after each reconnect, whereas a ban would grow to minutes.
+REFUSAL_MS = 10_000
+MAX_REFUSED = 1024
+# A node accepts connections shortly before it serves requests.
+ATTEMPTS, RETRY_SECONDS = 3, 2.0
+
+
+class GenesisCheck:
+    """``on_result`` receives a peer ID, and that peer's genesis hash if it differs or else an empty string."""
+
+    def __init__(self, genesis: Genesis, own_hash: str, network: Network, *, on_result: Callable[[str, str], None]):
+        self._is_shared = is_shared(genesis.directory)
+        self._own_hash = own_hash
+        self._network = network
+        self._on_result = on_result
+        self._refused_until_ms: dict[str, int] = {}
+
+    def start(self) -> None:
+        """Answer the comparisons of peers."""
+        self._network.serve(COMPARE_GENESIS, self._answer)
+
+    def refused(self) -> list[str]:
+        """Return the IDs of the peers that must not be connected now."""
+        now_ms = monotonic_ms()
+        self._refused_until_ms = {peer: end_ms for peer, end_ms in self._refused_until_ms.items() if end_ms > now_ms}
+        return list(self._refused_until_ms)
+
+    async def ask(self, peer_id: str, *, is_known: bool) -> None:
+        """Compare with a peer. A peer that does not answer stays connected: it may run an earlier release."""
+        is_other_party = is_known and self._is_shared
+        for attempt in range(ATTEMPTS if is_other_party else 1):
+            if attempt:
+                await rest(RETRY_SECONDS)
+            try:
+                self._record(peer_id, await self._fetch_hash(peer_id, may_fetch_genesis=is_other_party))
+            except AgentWorldError as error:
+                log.debug("cannot compare the genesis with %s: %s", peer_id, error)
+            else:
+                return
+
+    async def _fetch_hash(self, peer_id: str, *, may_fetch_genesis: bool) -> str:
+        question = bytes.fromhex(self._own_hash)
+        try:
+            return _parse_hash(await self._network.request(peer_id, COMPARE_GENESIS, question, timeout=REQUEST_SECONDS))
+        except ProtocolUnavailable:
+            if not may_fetch_genesis:
+                raise
+        # Version 0.1.0 can only send its whole genesis. That of a shared world is at most 4 MiB.
+        answer = await self._network.request(peer_id, FOUNDING, b"", timeout=REQUEST_SECONDS)
+        return await asyncio.to_thread(_hash_of_complete_genesis, answer, peer_id)
+
+    async def _answer(self, peer_id: str, question: bytes) -> bytes:
+        self._record(peer_id, _parse_hash(question))
+        return bytes.fromhex(self._own_hash)
+
+    def _record(self, peer_id: str, peer_hash: str) -> None:
+        if peer_hash == self._own_hash:
+            self._on_result(peer_id, "")
+            return
+        self._on_result(peer_id, peer_hash)
+        refused = self.refused()
+        if peer_id not in refused and len(refused) < MAX_REFUSED:
+            log.warning("refusing peer %s: its genesis is %s, this node's is %s", peer_id, peer_hash, self._own_hash)
+            self._refused_until_ms[peer_id] = monotonic_ms() + REFUSAL_MS
+
+
+def _parse_hash(data: bytes) -> str:
+    if len(data) != HASH_BYTES:
+        raise InvalidField(f"must have {HASH_BYTES} bytes", field="genesis_hash", value=len(data))
+    return data.hex()
+
+
+def _hash_of_complete_genesis(data: bytes, peer_id: str) -> str:
+    draft = read_draft(data, file=peer_id)
+    if not isinstance(draft.document, Genesis) or not draft.is_final:
+        raise InvalidField("has no complete genesis yet", field=peer_id)
+    return genesis_hash(draft.document)

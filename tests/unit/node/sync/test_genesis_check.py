@@ -1,0 +1,106 @@
+"""Nodes with different genesis hashes refuse each other, report it, and recover without losing data."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.genesis_mismatch import describe_mismatch
+from agentworld_core.codec import encode
+from agentworld_core.errors import InvalidField
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import key_entry
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.signing import add_signature, unsigned
+from agentworld_node.consensus.board import FOUNDING
+from agentworld_node.ledger.data_folder import VOTES
+from agentworld_node.local.genesis_replacement import set_aside_genesis_data
+from agentworld_node.network.port import Peer
+from agentworld_node.status import StatusReporter
+from agentworld_node.sync import finding, genesis_check
+from agentworld_node.sync.genesis_check import GenesisCheck
+from tests.memory_network import MemoryHub
+from tests.unit.membership.founders import Founders
+from tests.unit.node.material import PARAMETERS, Material, next_epoch, peer_id, registrations, signer
+from tests.unit.node.running import eventually, memory_world
+
+
+@pytest.mark.slow
+async def test_a_split_is_reported_and_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(finding, "ADMIT_SECONDS", 0.05)
+    material = Material(tmp_path, validators=("v0", "v1"), parameters=dataclasses.replace(PARAMETERS, leaseless=True))
+    other = add_signature(unsigned(dataclasses.replace(material.genesis, created_at_ms=1)), signer("gov"))
+    (tmp_path / "other.cbor").write_bytes(encode(other))
+    async with memory_world(material, start=False) as world:
+        (first,) = await world.start("v0")
+        (second,) = await world.start("v1", genesis_file=str(tmp_path / "other.cbor"))
+        await eventually(lambda: first.node.finder.genesis_check.refused() and not first.network.connected())
+        statuses = [StatusReporter(running.node).status() for running in (first, second)]
+        assert [(item.other_genesis_hash, item.in_step) for status in statuses for item in status.members] == [
+            (genesis_hash(other), False),
+            (genesis_hash(material.genesis), False),
+        ]
+        message = describe_mismatch(statuses[:1], is_party=True)
+        assert all(part in message for part in ("v1", genesis_hash(other), "--replace-genesis"))
+
+        await second.stop()
+        data = material.node_folder("v1") / "data"
+        votes = (data / VOTES).read_bytes()
+        set_aside_genesis_data([data], tmp_path / "replaced")
+        assert (data / VOTES).read_bytes() == votes
+        assert (tmp_path / "replaced" / "v1" / "world.sqlite").exists()
+        now_ms = genesis_check.monotonic_ms
+        monkeypatch.setattr(genesis_check, "monotonic_ms", lambda: now_ms() + genesis_check.REFUSAL_MS)
+        await world.start("v1")
+        await world.commit("v0", registrations(1)[1])
+        await eventually(lambda: not describe_mismatch([StatusReporter(first.node).status()], is_party=True))
+        await world.height(1)
+    with pytest.raises(InvalidField, match="has committed blocks"):
+        set_aside_genesis_data([data], tmp_path / "again")
+    assert (data / "world.sqlite").exists()
+
+
+@pytest.mark.parametrize(("signers", "is_refused"), [(("ada", "bo", "cy"), False), (("bo", "cy", "di"), True)])
+async def test_a_node_of_the_previous_release_is_checked_by_its_whole_genesis(
+    tmp_path: Path, signers: tuple[str, ...], is_refused: bool
+) -> None:
+    founders, hub = Founders(tmp_path), MemoryHub()
+    genesis = founders.complete("ada", "bo", "cy").document
+    own, older = hub.network(peer_id("own")), hub.network(genesis.directory.members[1].peer_id)
+
+    async def serve_founding(_peer_id: str, _question: bytes) -> bytes:
+        return Draft(document=founders.complete(*signers).document).encode()
+
+    older.serve(FOUNDING, serve_founding)
+    own.set_peers([Peer(older.peer_id)])
+    for network in (older, own):
+        await network.start()
+    check = GenesisCheck(genesis, genesis_hash(genesis), own, on_result=lambda *_: None)
+    await check.ask(older.peer_id, is_known=True)
+    assert check.refused() == ([older.peer_id] if is_refused else [])
+    for network in (older, own):
+        await network.stop()
+
+
+@pytest.mark.slow
+async def test_complete_directories_with_different_signatures_do_not_split_a_world(tmp_path: Path) -> None:
+    """Unlike a genesis, a membership directory is identified without its signatures, and a block selects one copy."""
+    material = Material(tmp_path, validators=("v0", "v1"))
+    governance = [key_entry(signer(name).public_key, 1) for name in ("gov", "second")]
+    proposed = next_epoch(material.genesis.directory, governance=governance, reason="add a key")
+    copies = {"v0": proposed, "v1": add_signature(proposed, signer("second"))}
+    async with memory_world(material) as world:
+        await world.commit("v0", registrations(1)[1])
+
+        async def publish(name: str) -> None:
+            async with world.nodes[name].client() as client:
+                await client.publish_directory(copies[name])
+
+        await asyncio.gather(*map(publish, copies))
+        ledgers = [running.node.ledger for running in world.nodes.values()]
+        await eventually(lambda: all(ledger.directory_at(ledger.height + 1).epoch == 2 for ledger in ledgers))
+        await world.commit("v1", registrations(1, prefix="b")[1])
+        assert ledgers[0].directory(2) == ledgers[1].directory(2)
