@@ -93,6 +93,7 @@ SINK_SECRET_MISSING = "SinkSecretMissing"  # noqa: S105 - a reason, not a secret
 DEAD_LETTERS_GROWING = "DeadLettersGrowing"
 WORLD_COPIED = "WorldCopied"
 SUPERVISOR_FAILED = "SupervisorFailed"
+RECONCILE_FAILED = "ReconcileFailed"
 
 # Reasons of events alone.
 WORLD_INITIALIZED = "WorldInitialized"

@@ -31,7 +31,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import GROUP
 from agentworld_core.planning.cluster import WORLD_LABEL
 from agentworld_core.terminal import visible
-from agentworld_operator.controller import Controller
+from agentworld_operator.controller import Controller, Scope
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.fence import fence_requests
 from agentworld_operator.kube import KINDS, OWN_KINDS, connect, in_cluster, server_address
@@ -156,7 +156,10 @@ async def _run(settings: Settings) -> int:
     """Works until cancelled."""
     kube = await connect()
     try:
-        async with aiohttp.ClientSession(trace_configs=[fence_requests()]) as session:
+        # With a shared limit, one World's unreachable nodes could take all connections, and the nodes of other Worlds
+        # would time out. The number of pods bounds the connections.
+        connector = aiohttp.TCPConnector(limit=0)
+        async with aiohttp.ClientSession(connector=connector, trace_configs=[fence_requests()]) as session:
             context = Context(kube=kube, nodes=functools.partial(node_client, session), settings=settings)
             await _serve(Controller(context), kube.requests, settings)
     finally:
@@ -176,7 +179,7 @@ async def _serve(controller: Controller, requests: Counter[str], settings: Setti
         says = f"cannot be listened on: {error.strerror}"
         raise InvalidField(says, field="HTTP_PORT", value=settings.http_port, remedy="use another port") from error
     tasks = [
-        asyncio.create_task(_watch(controller, settings), name="watches"),
+        *(asyncio.create_task(_watch(controller, scope), name="watches") for scope in controller.scopes.values()),
         asyncio.create_task(controller.run(), name="controller"),
     ]
     try:
@@ -190,13 +193,12 @@ async def _serve(controller: Controller, requests: Counter[str], settings: Setti
         await runner.cleanup()
 
 
-async def _watch(controller: Controller, settings: Settings) -> None:
-    """Has kopf watch until cancelled, and begins again whenever that ends.
+async def _watch(controller: Controller, scope: Scope) -> None:
+    """Run kopf for one scope until cancelled, and restart it whenever it ends.
 
-    It ends with a trouble of the API server that lasts, with a token that was refused once, with an error in a watch.
+    kopf ends all its watches when one of them fails, for example with a lasting error of the API server or a rejected
+    token. Each watched namespace therefore has its own kopf.
     """
-    # Watches on kinds that the API server does not know yet would never begin.
-    await controller.listed.wait()
     loop = asyncio.get_running_loop()
     pause = FIRST_PAUSE
 
@@ -204,26 +206,42 @@ async def _watch(controller: Controller, settings: Settings) -> None:
         loop.call_soon_threadsafe(controller.on_event, kind, event, obj)
 
     while True:
+        # Watches on kinds that the API server does not know yet would never begin.
+        await scope.readable.wait()
+        scope.restart_watches.clear()
         began = loop.time()
         try:
-            await _in_thread(functools.partial(_kopf, on_event, settings))
+            await _until_set(scope.restart_watches, _in_thread(functools.partial(_kopf, on_event, scope.namespace)))
         except Exception as error:  # noqa: BLE001 - whatever ended the watches, they have to begin again
-            log.warning("the watches have ended: %s: %s", type(error).__name__, error)
+            log.warning("the watches of %s have ended: %s: %s", scope, type(error).__name__, error)
         if loop.time() - began > 2 * LONGEST_PAUSE:
             pause = FIRST_PAUSE
-        log.info("the watches begin again in %.0f s", pause)
+        log.info("the watches of %s begin again in %.0f s", scope, pause)
         await asyncio.sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE)
 
 
-async def _kopf(on_event: OnEvent, settings: Settings) -> None:
+async def _until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
+    """Run a coroutine, and cancel it when the event is set."""
+    task, waiter = asyncio.create_task(work), asyncio.create_task(event.wait())
+    try:
+        await asyncio.wait([task, waiter], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        waiter.cancel()
+        task.cancel()
+        await asyncio.wait([task, waiter])
+    if not task.cancelled():
+        task.result()
+
+
+async def _kopf(on_event: OnEvent, namespace: str | None) -> None:
     """Runs kopf until its first task ends; ``kopf.operator`` would then wait for the others, which may be for ever."""
     tasks = await kopf.spawn_tasks(
         registry=watch_registry(on_event),
         settings=watch_settings(),
         standalone=True,
-        clusterwide=not settings.namespaces,
-        namespaces=settings.namespaces,
+        clusterwide=namespace is None,
+        namespaces=[namespace] if namespace else [],
     )
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
@@ -248,7 +266,10 @@ async def _in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if not task.cancelled():
             task.result()
 
-    ended = asyncio.ensure_future(asyncio.to_thread(asyncio.run, run()))
+    # The default executor has only a few threads, and there is one kopf for each watched namespace.
+    executor = concurrent.futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="watches")
+    ended = asyncio.get_running_loop().run_in_executor(executor, asyncio.run, run())
+    executor.shutdown(wait=False)
     try:
         await asyncio.shield(ended)
     except asyncio.CancelledError:
@@ -288,13 +309,27 @@ def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
     return registry
 
 
+class _NoDiffBase(kopf.DiffBaseStorage):
+    """Stores no previous state of objects.
+
+    kopf's default parses an annotation as JSON before every event. If a user put other text there, kopf would drop all
+    events of that object.
+    """
+
+    def fetch(self, *, body: kopf.Body) -> None:
+        """Return no previous state."""
+
+    def store(self, *, body: kopf.Body, patch: kopf.Patch, essence: kopf.BodyEssence) -> None:
+        """Store nothing."""
+
+
 def watch_settings() -> kopf.OperatorSettings:
     """Returns kopf's settings: no events, annotations and finalizers of its own; watches that do not stay deaf."""
     settings = kopf.OperatorSettings()
     settings.posting.enabled = False
     settings.persistence.finalizer = f"{GROUP}/unused"
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage(prefix=GROUP)
-    settings.persistence.diffbase_storage = kopf.AnnotationsDiffBaseStorage(prefix=GROUP)
+    settings.persistence.diffbase_storage = _NoDiffBase()
     settings.watching.server_timeout = 600
     settings.watching.client_timeout = 660
     settings.networking.request_timeout = 20
@@ -341,6 +376,11 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
         "Namespaces that another operator manages although this one watches them too",
         lambda it: it.leadership.left,
     ),
+    "agentworld_operator_namespace_unavailable": (
+        "gauge",
+        "1 for each entry of watchNamespaces that the operator cannot list, by watched_namespace",
+        lambda it: [({"watched_namespace": namespace}, 1) for namespace in it.unavailable_namespaces],
+    ),
     "agentworld_operator_queue_depth": (
         "gauge",
         "Worlds that wait for a reconcile or are in one",
@@ -353,11 +393,11 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     ),
     "agentworld_operator_reconciles_total": ("counter", "Reconciles that succeeded", lambda it: it.queue.done),
     "agentworld_operator_reconcile_failures_total": ("counter", "Reconciles that failed", lambda it: it.queue.failed),
-    "agentworld_operator_watch_events_total": ("counter", "Watch events received", lambda it: it.watches.events),
+    "agentworld_operator_watch_events_total": ("counter", "Watch events received", lambda it: it.watch_events),
     "agentworld_operator_deaf_watches": (
         "gauge",
         "Kinds of resources whose watch has missed changes",
-        lambda it: len(it.watches.deaf),
+        lambda it: len(it.deaf_kinds),
     ),
     "agentworld_operator_node_polls_total": (
         "counter",

@@ -1,4 +1,8 @@
-"""Controller: turns watch events and timers into reconciles."""
+"""Controller: turns watch events and timers into reconciles.
+
+One tenant's failure must not affect another. Each watched namespace is therefore listed and watched separately, each
+World is polled separately, and no failure of a namespace or a World fails the probes.
+"""
 
 from __future__ import annotations
 
@@ -14,15 +18,16 @@ from typing import Any, NamedTuple
 from agentworld_client import conditions as reasons
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.cluster import WORLD_LABEL
-from agentworld_operator.errors import KubernetesError, NotLeading
+from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout
 from agentworld_operator.fence import fenced
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import WARNING, EventRecord, post
+from agentworld_operator.reconcile.report import report_failure
 from agentworld_operator.reconcile.world import Outcome, has_news, reconcile_world
-from agentworld_operator.resources.objects import digest_of, label, uid_of
+from agentworld_operator.resources.objects import Object, digest_of, label, uid_of
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +36,14 @@ BLOCKS_SECONDS = 10.0
 
 STUCK_SECONDS = 180.0
 """Workers that end nothing for this long while a world waits do not work; with many worlds one may wait longer."""
+
+FAILING_SECONDS = 60.0
+"""A World whose reconciles have failed for this long gets the reason ReconcileFailed."""
+
+REPORT_SECONDS = 20.0
+"""The time limit for writing that reason. Together with the reconcile timeout it stays below STUCK_SECONDS."""
+
+LIST_RETRY_SECONDS = 5.0
 
 
 def monotonic() -> float:
@@ -45,14 +58,32 @@ class _Ended(NamedTuple):
     ended: float
 
 
+class Scope:
+    """One watched namespace, or the whole cluster, with the state of its lists and watches."""
+
+    def __init__(self, namespace: str | None):
+        self.namespace = namespace
+        self.watches = WatchMemory()
+        self.readable = asyncio.Event()
+        """Set by a successful list, and cleared when access is denied. The watches start only while it is set."""
+        self.restart_watches = asyncio.Event()
+        self.error = ""
+        """Why the last list failed; empty if it succeeded."""
+        self.checked_at: float | None = None
+        """When the watches were last compared with a list."""
+
+    def __str__(self) -> str:
+        return f"namespace {self.namespace}" if self.namespace else "all namespaces"
+
+
 class Controller:
     """Keeps all worlds of the watched namespaces as their manifests say."""
 
     def __init__(self, context: Context, *, clock: Callable[[], float] = monotonic):
         self._context = context
         self._settings = settings = context.settings
-        self.queue: WorkQueue[WorldKey] = WorkQueue(clock=clock)
-        self.watches = WatchMemory()
+        self.queue: WorkQueue[WorldKey] = WorkQueue(clock=clock, group_of=lambda key: key.namespace)
+        self.scopes = {namespace: Scope(namespace) for namespace in settings.namespaces or (None,)}
         self._clock = clock
         self._passes: dict[WorldKey, _Ended] = {}
         """The last one over each world that we look after."""
@@ -61,17 +92,24 @@ class Controller:
         """Worlds that were named and are not known to be gone."""
         self._name = f"{settings.own_namespace}/{settings.own_name or f'{platform.node()}-{os.getpid()}'}"
         self.leadership = Leadership(context.kube, self._name, self, clock=clock)
-        self.listed = asyncio.Event()
+        self._failing_since: dict[WorldKey, float] = {}
+        self._polling: set[WorldKey] = set()
+        self._has_listed = False
         self.polls = 0
+        self.watch_events = 0
 
     def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> None:
         """Takes in one watch event."""
-        key = self.watches.on_event(kind, event, obj)
+        self.watch_events += 1
+        scope = self.scopes.get(None) or self.scopes.get(obj["metadata"].get("namespace"))
+        if scope is None:
+            return
+        key = scope.watches.on_event(kind, event, obj)
         given_up = kind == "World" and event == "DELETED" and (obj.get("spec") or {}).get("deletionPolicy") == "Delete"
         # With --cascade=orphan a person keeps everything, whatever the policy says.
         if given_up and "orphan" not in (obj["metadata"].get("finalizers") or []):
             self._context.given_up.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
-        if key is not None and (not self._settings.namespaces or key.namespace in self._settings.namespaces):
+        if key is not None:
             self.queue.add(key)
 
     async def run(self) -> None:
@@ -79,8 +117,10 @@ class Controller:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.leadership.run())
-                group.create_task(self.queue.run(self._reconcile, workers=self._settings.workers))
-                group.create_task(self._relist_forever())
+                workers, detach_seconds = self._settings.workers, self._settings.detach_seconds
+                group.create_task(self.queue.run(self._reconcile, workers=workers, detach_seconds=detach_seconds))
+                for scope in self.scopes.values():
+                    group.create_task(self._relist_forever(scope))
                 group.create_task(self._poll_forever())
         finally:
             await self.leadership.release()
@@ -110,13 +150,24 @@ class Controller:
         """Returns why only a restart helps, None while all is well."""
         if self.queue.stalled() > STUCK_SECONDS:
             return f"no reconcile has ended for {self.queue.stalled():.0f} s while a world waits for its own"
-        if self.watches.deaf:
-            return f"the watch of {', '.join(self.watches.deaf)} has missed changes"
         return None
 
     def not_ready(self) -> str | None:
         """Returns why the operator does not do its work yet, None when it does."""
-        return None if self.listed.is_set() else "the resources have not been listed yet"
+        if self._has_listed:
+            return None
+        errors = [scope.error for scope in self.scopes.values() if scope.error]
+        return "; ".join(["the resources have not been listed yet", *errors])
+
+    @property
+    def unavailable_namespaces(self) -> list[str]:
+        """The watched namespaces whose last list failed."""
+        return sorted(scope.namespace for scope in self.scopes.values() if scope.namespace and scope.error)
+
+    @property
+    def deaf_kinds(self) -> set[str]:
+        """The kinds whose watch has missed changes in some namespace."""
+        return {kind for scope in self.scopes.values() for kind in scope.watches.deaf}
 
     @property
     def worlds(self) -> int:
@@ -126,8 +177,9 @@ class Controller:
     @property
     def troubles(self) -> dict[str, str]:
         """Reasons of the worlds in trouble, by namespace and name."""
-        found = {f"{key.namespace}/{key.name}": last.outcome.trouble for key, last in self._passes.items()}
-        return {world: reason for world, reason in found.items() if reason}
+        found = {key: last.outcome.trouble for key, last in self._passes.items()}
+        found |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
+        return {f"{key.namespace}/{key.name}": reason for key, reason in found.items() if reason}
 
     @property
     def unconfirmed(self) -> int:
@@ -145,20 +197,67 @@ class Controller:
         """The number of events of Worlds, by reason."""
         return self._context.happened
 
-    async def relist(self) -> None:
-        """Looks at every world, whatever the watches have shown."""
-        for kind in OWN_KINDS:
-            for namespace in self._settings.namespaces or (None,):
-                found = await self._context.kube.find(kind, namespace)
-                self.watches.check(kind, found)
-                for obj in found:
-                    key = world_of(kind, obj)
-                    if key is not None:
-                        self.queue.add(key)
+    async def relist(self, namespace: str | None = None) -> None:
+        """Queue every World of a watched namespace, or of the cluster, whatever the watches have shown.
+
+        A failure is logged and recorded in the scope, and not raised.
+        """
+        scope = self.scopes[namespace]
+        try:
+            listed = {kind: await self._list(scope, kind) for kind in OWN_KINDS}
+        except Exception as error:
+            message = f"cannot list {scope}: {_describe(error)}"
+            if message != scope.error:
+                remedy = "check that it exists, and that the chart's CRDs and RoleBinding are installed"
+                is_internal = not isinstance(error, AgentWorldError)
+                log.warning("%s. Retrying; if this persists, %s", message, remedy, exc_info=is_internal)
+            scope.error = message
+            return
+        if scope.error:
+            log.info("listing %s works again", scope)
+        scope.error, self._has_listed = "", True
+        scope.readable.set()
+        self._check_watches(scope, listed)
         # Those that are gone, should no watch have reported it.
-        for key in self._heard_of:
+        for key in self._known_worlds(scope):
             self.queue.add(key)
-        self.listed.set()
+
+    async def _list(self, scope: Scope, kind: str) -> list[Object]:
+        try:
+            found = await self._context.kube.find(kind, scope.namespace)
+        except KubernetesError as error:
+            # Deleting a namespace deletes our RoleBinding in it, so the API server answers 403.
+            if kind == "World" and error.status in (403, 404):
+                self._abandon(scope)
+            raise
+        for obj in found:
+            if (key := world_of(kind, obj)) is not None:
+                self.queue.add(key)
+        return found
+
+    def _abandon(self, scope: Scope) -> None:
+        """Stop the watches, polls and Lease renewals of a scope until it can be listed again."""
+        scope.readable.clear()
+        scope.restart_watches.set()
+        scope.watches = WatchMemory()
+        for key in self._known_worlds(scope):
+            self._forget(key)
+            self._heard_of.discard(key)
+
+    def _known_worlds(self, scope: Scope) -> list[WorldKey]:
+        return [key for key in self._heard_of if scope.namespace in (None, key.namespace)]
+
+    def _check_watches(self, scope: Scope, listed: Mapping[str, list[Object]]) -> None:
+        """Restart the watches of a scope if they have missed changes."""
+        now = self._clock()
+        if scope.checked_at is not None and now - scope.checked_at < self._settings.relist_seconds:
+            return  # A retry follows within seconds, when the events may still be on their way.
+        scope.checked_at = now
+        for kind, objects in listed.items():
+            scope.watches.check(kind, objects)
+        if scope.watches.deaf:
+            log.warning("the watch of %s in %s has missed changes", ", ".join(scope.watches.deaf), scope)
+            scope.restart_watches.set()
 
     async def poll(self) -> None:
         """Asks the nodes of all worlds; a world whose nodes say something new is reconciled."""
@@ -178,7 +277,7 @@ class Controller:
         context = self._contexts.setdefault(key, self._context.of_one_world())
         try:
             with fenced(functools.partial(self.leadership.check, key.namespace, term)):
-                outcome = await reconcile_world(context, key.namespace, key.name)
+                outcome = await self._reconcile_or_report(context, key)
         except NotLeading as error:
             log.warning("%s: %s; the pass ends", key, error)
             return 0.0
@@ -189,34 +288,76 @@ class Controller:
             self._heard_of.discard(key)
         return outcome.again_seconds
 
+    async def _reconcile_or_report(self, context: Context, key: WorldKey) -> Outcome:
+        """Reconcile a World. If that keeps failing, say so in its status, which would otherwise still show Ready."""
+        started = self._clock()
+        try:
+            outcome = await self._reconcile_in_time(context, key)
+        except NotLeading:
+            raise
+        except Exception as error:
+            self._failing_since.setdefault(key, started)
+            if self._keeps_failing(key):
+                try:
+                    async with asyncio.timeout(REPORT_SECONDS):
+                        await report_failure(context, key.namespace, key.name, _describe(error))
+                except (KubernetesError, TimeoutError) as report_error:
+                    log.warning("%s: cannot write the failure to its status: %r", key, report_error)
+            raise
+        self._failing_since.pop(key, None)
+        return outcome
+
+    async def _reconcile_in_time(self, context: Context, key: WorldKey) -> Outcome:
+        seconds = self._settings.reconcile_timeout_seconds
+        try:
+            async with asyncio.timeout(seconds):
+                return await reconcile_world(context, key.namespace, key.name)
+        except TimeoutError:
+            remedy = "check the API server, its admission webhooks, and the World's nodes and bucket"
+            raise ReconcileTimeout(f"the reconcile did not finish within {seconds:g} s", remedy=remedy) from None
+
+    def _keeps_failing(self, key: WorldKey) -> bool:
+        return self._clock() - self._failing_since[key] >= FAILING_SECONDS
+
     def _forget(self, key: WorldKey) -> None:
+        self._failing_since.pop(key, None)
         self._passes.pop(key, None)
         self._contexts.pop(key, None)
 
     async def _poll_world(self, key: WorldKey, last: _Ended) -> None:
         context, blocks = self._contexts.get(key), self._clock() >= last.ended + BLOCKS_SECONDS
-        if context is None:  # the world has gone in this moment
+        if context is None or key in self._polling:  # the world has just gone, or its last poll is still running
             return
-        if await has_news(context, last.outcome, blocks=blocks) and self._passes.get(key) is last:
-            self.queue.add(key)
+        self._polling.add(key)
+        try:
+            if await has_news(context, last.outcome, blocks=blocks) and self._passes.get(key) is last:
+                self.queue.add(key)
+        except Exception as error:
+            log.warning("%s: polling failed: %s", key, error, exc_info=not isinstance(error, AgentWorldError))
+            # A reconcile reads the same sources, and reports a lasting failure in the World's status.
+            self.queue.add(key, delay=FAILING_SECONDS)
+        finally:
+            self._polling.remove(key)
 
-    async def _relist_forever(self) -> None:
+    async def _relist_forever(self, scope: Scope) -> None:
+        interval = self._settings.relist_seconds
         while True:
-            try:
-                await self.relist()
-                delay = self._settings.relist_seconds
-            except KubernetesError as error:
-                log.warning("listing failed: %s", error)
-                delay = min(5.0, self._settings.relist_seconds)
-            await asyncio.sleep(delay)
+            await self.relist(scope.namespace)
+            await asyncio.sleep(min(LIST_RETRY_SECONDS, interval) if scope.error else interval)
 
     async def _poll_forever(self) -> None:
-        while True:
-            await asyncio.sleep(self._settings.poll_seconds)
-            try:
-                await self.poll()
-            except AgentWorldError as error:
-                log.warning("polling the nodes failed: %s", error)
+        # Rounds may overlap. If each waited for the previous one, the slowest World would delay all the others.
+        async with asyncio.TaskGroup() as rounds:
+            while True:
+                await asyncio.sleep(self._settings.poll_seconds)
+                rounds.create_task(self.poll())
+
+
+def _describe(error: Exception) -> str:
+    """Return a text that is safe to show in a status. The text of an unexpected exception could contain a secret."""
+    if isinstance(error, AgentWorldError):
+        return str(error)
+    return f"internal error ({type(error).__name__}); see the operator's log"
 
 
 # Watch memory: which worlds an event concerns, and whether a watch has stopped.
@@ -242,12 +383,10 @@ class WatchMemory:
         self._digests: dict[tuple[str, str], tuple[object, ...]] = {}
         self._versions: dict[tuple[str, str], str] = {}
         self._suspects: dict[tuple[str, str], str] = {}
-        self.events = 0
         self.deaf: tuple[str, ...] = ()
 
     def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> WorldKey | None:
         """Takes in one watch event; returns the world that it may concern, None when it cannot matter."""
-        self.events += 1
         key = (kind, uid_of(obj))
         digest = _digest(kind, obj)
         news = event == "DELETED" or self._digests.get(key) != digest

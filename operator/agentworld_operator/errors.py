@@ -33,6 +33,12 @@ class Conflict(KubernetesError):
     code = "conflict"
 
 
+class ReconcileTimeout(AgentWorldError):
+    """A reconcile was cancelled because it did not finish in time."""
+
+    code = "reconcile_timeout"
+
+
 class NotLeading(Exception):
     """Another operator may look after the namespace by now, so this one does nothing more there.
 

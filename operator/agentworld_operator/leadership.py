@@ -27,6 +27,8 @@ LEASE = "operator.agentworld.dev"
 
 TIMINGS = LeaseTimings(duration_ms=20_000, renew_deadline_ms=14_000, retry_period_ms=4_000)
 RETRY_SECONDS = TIMINGS.retry_period_ms / 1000
+WORKERS = 32
+"""Leases that are renewed at the same time. Requests that hang in a few namespaces must not delay the other Leases."""
 TELL_AGAIN_MS = 3_600_000
 """As long as the API server keeps an event."""
 
@@ -103,7 +105,7 @@ class Leadership:
 
     async def run(self) -> None:
         """Keeps the Leases until cancelled."""
-        await self._queue.run(self.turn)
+        await self._queue.run(self.turn, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
 
     async def release(self) -> None:
         """Gives all Leases up, so that the next operator need not wait for them to expire."""
@@ -123,6 +125,11 @@ class Leadership:
             await self._step(namespace, seat, wanted=wanted)
         except (AlreadyExists, Conflict):
             return 0.0  # Another operator was faster.
+        except KubernetesError as error:
+            if wanted:
+                raise
+            # The namespace may have been deleted, and then retrying the release would never end.
+            log.info("Lease %s/%s has to expire: %s", namespace, LEASE, error)
         if not wanted:
             del self._seats[namespace]
             if self._worlds.any_in(namespace):

@@ -2,14 +2,17 @@
 
 It knows nothing of Kubernetes. A key that is added while it is being worked on is worked on once more afterwards, so no
 change is ever missed; a key that is added twice is worked on once, so no change is ever worked on twice.
+
+Slow keys cannot starve the others. A free worker goes to the group (the tenant) with the fewest keys in progress, and
+work that blocks all workers is detached from them and continues in the background.
 """
 
 from __future__ import annotations
 
 import asyncio
-import heapq
-import itertools
+import contextlib
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
@@ -25,15 +28,24 @@ Reconcile = Callable[[K], Awaitable[float | None]]
 class WorkQueue(Generic[K]):
     """Holds keys until their time has come and hands each to one worker at a time."""
 
-    def __init__(self, *, clock: Callable[[], float], base_delay: float = 0.5, max_delay: float = 60.0):
+    def __init__(
+        self,
+        *,
+        clock: Callable[[], float],
+        base_delay: float = 0.5,
+        max_delay: float = 60.0,
+        group_of: Callable[[K], Hashable] = lambda key: key,
+    ):
         self._clock = clock
         self._base_delay = base_delay
         self._max_delay = max_delay
+        self._group_of = group_of
         self._due: dict[K, float] = {}
-        self._heap: list[tuple[float, int, K]] = []
-        self._order = itertools.count()
-        self._busy: dict[K, float | None] = {}
-        """What is worked on, and since when it is to be worked on once more."""
+        """When each key is due. A key that is in progress and also due is worked on again afterwards."""
+        self._busy: set[K] = set()
+        self._attached: list[K] = []
+        """The keys in progress that occupy a worker, oldest first."""
+        self._worker_freed = asyncio.Event()
         self._failures: dict[K, int] = {}
         self._wake = asyncio.Event()
         self._ended = clock()
@@ -42,90 +54,89 @@ class WorkQueue(Generic[K]):
 
     def add(self, key: K, *, delay: float = 0.0) -> None:
         """Asks for a reconcile of the key in ``delay`` seconds, or earlier when that was asked for already."""
-        if key in self._busy and delay <= 0:
-            self._ask_again(key)
-            return
         due = self._clock() + max(delay, 0.0)
         if key in self._due and self._due[key] <= due:
             return
         self._due[key] = due
-        heapq.heappush(self._heap, (due, next(self._order), key))
         self._wake.set()
-
-    def _ask_again(self, key: K) -> None:
-        if self._busy[key] is None:
-            self._busy[key] = self._clock()
 
     def depth(self) -> int:
         """Returns how many keys are due or worked on; those that wait for their time do not count."""
         now = self._clock()
-        return len(self._busy) + sum(1 for due in self._due.values() if due <= now)
+        return len(self._busy.union(key for key, due in self._due.items() if due <= now))
 
     def age(self) -> float:
         """Returns for how many seconds the longest waiting key is overdue."""
         now = self._clock()
-        waiting = (*self._due.values(), *(since for since in self._busy.values() if since is not None))
-        return max((now - since for since in waiting if since < now), default=0.0)
+        return max((now - due for due in self._due.values() if due < now), default=0.0)
 
     def stalled(self) -> float:
         """Returns for how many seconds a key is overdue while no worker has ended its work on any."""
         return min(self.age(), self._clock() - self._ended)
 
-    async def run(self, reconcile: Reconcile[K], *, workers: int = 4) -> None:
-        """Works on keys until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            for _ in range(workers):
-                group.create_task(self._work(reconcile))
+    async def run(self, reconcile: Reconcile[K], *, workers: int = 4, detach_seconds: float | None = None) -> None:
+        """Works on keys until cancelled.
 
-    async def _work(self, reconcile: Reconcile[K]) -> None:
-        while True:
-            key = await self._next()
-            self._busy[key] = None
-            delay: float | None
-            try:
-                delay = await reconcile(key)
-            except AgentWorldError as error:
-                delay = self._after_failure(key)
-                log.warning("%s: %s; again in %.1f s", key, error, delay)
-            except Exception:
-                # The worker must outlive whatever goes wrong with one key.
-                delay = self._after_failure(key)
-                log.exception("%s: failed; again in %.1f s", key, delay)
-            else:
-                self.done += 1
-                self._failures.pop(key, None)
-            self._ended = self._clock()
-            if self._busy.pop(key) is not None:
-                delay = 0.0
-            if delay is not None:
-                self.add(key, delay=delay)
+        If all workers stay busy for ``detach_seconds``, the oldest work continues without one. This adds at most one
+        task in each such period, and none while the workers are merely loaded and keep finishing keys.
+        """
+        async with asyncio.TaskGroup() as group:
+            while True:
+                if len(self._attached) >= workers:
+                    await self._free_worker(detach_seconds)
+                key = await self._next()
+                self._busy.add(key)
+                self._attached.append(key)
+                group.create_task(self._work(reconcile, key))
+
+    async def _free_worker(self, detach_seconds: float | None) -> None:
+        self._worker_freed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(detach_seconds):
+                await self._worker_freed.wait()
+        if not self._worker_freed.is_set():
+            log.debug("%s: is slow, and continues in the background", self._attached.pop(0))
+
+    async def _work(self, reconcile: Reconcile[K], key: K) -> None:
+        delay: float | None
+        try:
+            delay = await reconcile(key)
+        except AgentWorldError as error:
+            delay = self._after_failure(key)
+            log.warning("%s: %s; again in %.1f s", key, error, delay)
+        except Exception:
+            # The queue must outlive whatever goes wrong with one key.
+            delay = self._after_failure(key)
+            log.exception("%s: failed; again in %.1f s", key, delay)
+        else:
+            self.done += 1
+            self._failures.pop(key, None)
+        self._ended = self._clock()
+        self._busy.remove(key)
+        if key in self._attached:
+            self._attached.remove(key)
+            self._worker_freed.set()
+        if delay is not None:
+            self.add(key, delay=delay)
+        self._wake.set()  # the key may have become due while it was in progress
 
     async def _next(self) -> K:
         while True:
             now = self._clock()
-            while self._heap:
-                due, _, key = self._heap[0]
-                if self._due.get(key) != due:
-                    heapq.heappop(self._heap)
-                    continue
-                if due > now:
-                    break
-                if key in self._busy:
-                    # Another worker has it: remember, and let that worker put it back.
-                    heapq.heappop(self._heap)
-                    del self._due[key]
-                    self._ask_again(key)
-                    continue
-                heapq.heappop(self._heap)
-                del self._due[key]
-                return key
+            waiting = {key: due for key, due in self._due.items() if key not in self._busy}
+            if ready := [key for key, due in waiting.items() if due <= now]:
+                return self._take_fairly(ready)
             self._wake.clear()
-            timeout = self._heap[0][0] - now if self._heap else None
-            try:
-                async with asyncio.timeout(timeout):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(waiting.values()) - now if waiting else None):
                     await self._wake.wait()
-            except TimeoutError:
-                continue
+
+    def _take_fairly(self, ready: list[K]) -> K:
+        """Remove and return the most overdue key of the groups with the fewest keys in progress."""
+        in_progress = Counter(self._group_of(key) for key in self._busy)
+        chosen = min(ready, key=lambda key: (in_progress[self._group_of(key)], self._due[key]))
+        del self._due[chosen]
+        return chosen
 
     def _after_failure(self, key: K) -> float:
         count = self._failures[key] = self._failures.get(key, 0) + 1

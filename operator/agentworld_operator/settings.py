@@ -35,6 +35,10 @@ class Settings:
     workers: int = 4
     poll_seconds: float = 3.0
     relist_seconds: float = 180.0
+    detach_seconds: float = 2.0
+    """If all workers are busy for this long, the oldest reconcile continues in the background and frees its worker."""
+    reconcile_timeout_seconds: float = 150.0
+    """A reconcile is cancelled after this time. The next one continues where it stopped."""
 
 
 def settings_from(environment: Mapping[str, str]) -> Settings:

@@ -49,6 +49,8 @@ tests:
       - {series: 'agentworld_beat_postponed{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 1x30 0x70}
       - {series: 'agentworld_operator_degraded{namespace="o",world="a/w",reason="QuorumLost"}', values: 1x30 _x70}
       - {series: 'agentworld_operator_deaf_watches{namespace="o",pod="op"}', values: 1x30 0x70}
+      - {series: 'agentworld_operator_namespace_unavailable{namespace="o",pod="op",watched_namespace="b"}', values: 1x30 _x70}
+      - {series: 'agentworld_storage_used_ratio{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 0.8x30 0.79x70}
     promql_expr_test:
       - expr: count by (alertname, agentworld_dev_world, pod, world, reason) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -64,6 +66,8 @@ tests:
           - {labels: '{alertname="BeatPostponed", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="AlertsUndelivered", agentworld_dev_world="w", pod="w-2"}', value: 1}
           - {labels: '{alertname="OperatorFailing", pod="op"}', value: 1}
+          - {labels: '{alertname="OperatorNamespaceUnavailable"}', value: 1}
+          - {labels: '{alertname="NodeStorageNearlyFull", agentworld_dev_world="w", pod="w-0"}', value: 1}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 90m, exp_samples: []}
     alert_rule_test:
       - eval_time: 20m

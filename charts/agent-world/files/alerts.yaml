@@ -33,6 +33,16 @@ groups:
             It fetches them by itself. If the number does not fall, run
             `kubectl exec -n {{ $labels.namespace }} {{ $labels.pod }} -- agentworld network doctor` and read its log.
 
+      - alert: NodeStorageNearlyFull
+        expr: agentworld_storage_used_ratio >= 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The volume of {{ $labels.namespace }}/{{ $labels.pod }} is {{ $value | humanizePercentage }} full.
+          description: >-
+            The node stops when the volume is full. Raise storage.size or storage.maxSize in the World or Validator. If
+            the volume does not grow, `kubectl describe pvc -n {{ $labels.namespace }}` shows why.
+
       - alert: NodeStorageFull
         expr: agentworld_storage_full == 1
         labels: {severity: critical}
@@ -161,6 +171,16 @@ groups:
           description: >-
             Read `kubectl logs -n {{ $labels.namespace }} {{ $labels.pod }}`. Worlds go on running, but changes of them
             wait.
+
+      - alert: OperatorNamespaceUnavailable
+        expr: max by (namespace, watched_namespace) (agentworld_operator_namespace_unavailable) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The operator cannot list namespace {{ $labels.watched_namespace }}, so it does not manage Worlds there.
+          description: >-
+            If the namespace was deleted, remove it from the chart's watchNamespaces. Otherwise run `helm upgrade` to
+            restore the operator's Role and RoleBinding there. Other namespaces are not affected.
 
       - alert: OperatorGone
         expr: >-

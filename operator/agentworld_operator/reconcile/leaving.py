@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import logging
 from collections.abc import Sequence
 
 from agentworld_client import conditions as reasons
@@ -11,6 +12,7 @@ from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
 from agentworld_core.planning.cluster import IMPLIED_LABEL, VALIDATOR_LABEL, Topology, is_surplus
 from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
+from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.reconcile.context import Context
@@ -32,6 +34,8 @@ from agentworld_operator.resources.objects import (
     uid_of,
 )
 from agentworld_operator.resources.status import merge_patch, observed
+
+log = logging.getLogger(__name__)
 
 FINALIZER = "agentworld.dev/leave"
 """Set by older operators on Validators that people made. Nothing needs it: pod and keys of one that is deleted stay
@@ -157,11 +161,22 @@ async def delete_given_up(context: Context, namespace: str) -> None:
     Without the operator it stays, and the next World of the name tells of it.
     """
     for place, uid in [item for item in context.given_up if item[0] == namespace]:
-        for kind in ("Secret", "ConfigMap", "PersistentVolumeClaim"):
-            for obj in await context.kube.find(kind, namespace, labels={"app.kubernetes.io/managed-by": MANAGER}):
-                if annotation(obj, WORLD_UID) == uid and not is_deleting(obj):
-                    await _delete(context, obj)
-        context.given_up.discard((place, uid))
+        try:
+            await _delete_children(context, namespace, uid)
+        except KubernetesError as error:
+            if not error.is_verdict:
+                raise
+            # A policy may protect such an object. The other Worlds of the namespace must still be reconciled.
+            log.warning("cannot delete the data of a deleted World in namespace %s: %s", namespace, error)
+        else:
+            context.given_up.discard((place, uid))
+
+
+async def _delete_children(context: Context, namespace: str, world_uid: str) -> None:
+    for kind in ("Secret", "ConfigMap", "PersistentVolumeClaim"):
+        for obj in await context.kube.find(kind, namespace, labels={"app.kubernetes.io/managed-by": MANAGER}):
+            if annotation(obj, WORLD_UID) == world_uid and not is_deleting(obj):
+                await _delete(context, obj)
 
 
 async def _drop_finalizer(context: Context, raw: Object) -> None:

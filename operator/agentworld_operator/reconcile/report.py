@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from agentworld_client import conditions as reasons
-from agentworld_client.conditions import TRUE
+from agentworld_client.conditions import TRUE, true, unknown
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.key_status import key_status
@@ -26,8 +26,9 @@ from agentworld_operator.reconcile.events import (
     world_events,
 )
 from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.read import members_of
 from agentworld_operator.resources.objects import Object, annotation, name_of
-from agentworld_operator.resources.status import merge_patch
+from agentworld_operator.resources.status import conditions_of, merge_patch, observed
 
 log = logging.getLogger(__name__)
 
@@ -106,6 +107,29 @@ async def report_invalid(context: Context, snapshot: Snapshot) -> None:
         await _write(context, raw, status, [*events(context.reported.seen(raw), status)])
         if raw["kind"] == "World":
             await _say_first(context, raw, status)
+
+
+async def report_failure(context: Context, namespace: str, name: str, cause: str) -> None:
+    """Mark the status of a World and of its resources as outdated, because its reconciles keep failing."""
+    world = await context.kube.get("World", namespace, name)
+    if world is None:
+        return
+    message = f"the operator cannot reconcile this World, so changes are not applied and status is outdated: {cause}"
+    ready = unknown(reasons.READY, reasons.RECONCILE_FAILED, message)
+    degraded = true(reasons.DEGRADED, reasons.RECONCILE_FAILED, message)
+    status = {**_with_conditions(world, [degraded, ready], now_ms=context.now_ms()), "phase": "Degraded"}
+    await _write(context, world, status, [*world_events(world, status)])
+    for kind in ("Validator", "MembershipKey"):
+        for member in members_of(name, await context.kube.find(kind, namespace)):
+            await _write(context, member, _with_conditions(member, [ready], now_ms=context.now_ms()))
+
+
+def _with_conditions(stored: Object, conditions: Sequence[reasons.Condition], *, now_ms: int) -> dict[str, Any]:
+    """Return the stored status with these conditions. Its observedGeneration stays, because nothing was applied."""
+    replaced = {condition.type for condition in conditions}
+    rows = observed(stored, conditions, now_ms=now_ms)["conditions"]
+    rows += [row for kind, row in conditions_of(stored).items() if kind not in replaced]
+    return {**(stored.get("status") or {}), "conditions": rows}
 
 
 PROBLEM = "agentworld.dev/problem"

@@ -171,10 +171,10 @@ async def test_events_of_other_namespaces_are_left_alone() -> None:
     assert driver.queue.depth() == 0
 
 
-async def test_probes_and_metrics() -> None:
+async def test_probes_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = controller(Harness())
     requests = Counter({"GET": 7, "PATCH": 2})
-    driver.watches.events = 12345678
+    driver.watch_events = 12345678
     driver._context.happened["KeyRotated"] = 3
     outcome = Outcome(trouble="RevocationStalled", unconfirmed=2, outdated=3)
     driver._passes[WorldKey("agents", "aurora")] = _Ended(outcome, 0)
@@ -182,12 +182,13 @@ async def test_probes_and_metrics() -> None:
         assert (await http.get("/livez")).status == 200
         answer = await http.get("/readyz")
         assert (answer.status, "listed" in await answer.text()) == (503, True)
-        driver.listed.set()
+        await driver.relist()
         assert (await http.get("/readyz")).status == 200
-        driver.watches.deaf = ("World",)
-        answer = await http.get("/livez")
-        assert (answer.status, "World" in await answer.text()) == (503, True)
+        driver.scopes[None].watches.deaf = ("World",)
         text = await (await http.get("/metrics")).text()
+        monkeypatch.setattr(driver.queue, "stalled", lambda: 181)
+        answer = await http.get("/livez")
+        assert (answer.status, "no reconcile has ended" in await answer.text()) == (503, True)
     types, values = scraped(text)
     gauges = (
         "worlds",
@@ -196,6 +197,7 @@ async def test_probes_and_metrics() -> None:
         "outdated",
         "namespaces",
         "namespaces_left",
+        "namespace_unavailable",
         "queue_depth",
         "queue_age_seconds",
         "deaf_watches",
@@ -211,7 +213,7 @@ async def test_probes_and_metrics() -> None:
     assert types == {f"agentworld_operator_{name}": "gauge" for name in gauges} | {
         f"agentworld_operator_{name}": "counter" for name in counters
     }
-    labelled = ("api_requests_total", "degraded", "events_total", "outdated")
+    labelled = ("api_requests_total", "degraded", "events_total", "outdated", "namespace_unavailable")
     by_label = {f"agentworld_operator_{name}" for name in labelled}
     assert values == dict.fromkeys(types.keys() - by_label, 0) | {
         "agentworld_operator_worlds": 1,

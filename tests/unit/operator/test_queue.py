@@ -183,3 +183,18 @@ async def test_one_key_whose_work_never_ends_is_a_standstill_once_it_is_asked_fo
         clock.now += 200
         queue.add("a")
         assert (queue.age(), queue.stalled()) == (200, 200)
+
+
+async def test_a_free_worker_goes_to_the_group_with_the_fewest_keys_in_progress() -> None:
+    started: list[str] = []
+
+    async def reconcile(key: str) -> None:
+        started.append(key)
+        await asyncio.Event().wait()
+
+    queue: WorkQueue[str] = WorkQueue(clock=Clock(), group_of=lambda key: key[0])
+    for key in ("a1", "a2", "a3", "b1", "b2", "c1"):
+        queue.add(key)
+    with working(queue, reconcile):
+        await until(lambda: len(started) == 4)
+    assert started == ["a1", "b1", "c1", "a2"]
