@@ -10,6 +10,7 @@ import functools
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from agentworld_client import clock_skew
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import parse_time, timestamp
 from agentworld_client.conditions import FALSE, TRUE, Condition, Stored, false, listing, true, unknown
@@ -24,20 +25,22 @@ from agentworld_client.status import (
     progress_of,
     storage_of,
 )
+from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.membership.directory import find_member, is_quorum, quorum_weight, total_weight
+from agentworld_core.membership.directory import find_member, is_quorum, quorum_weight, total_weight, usable_governance
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import parties, party_of, risks
+from agentworld_core.membership.parties import key_names, parties, party_of, risks
 from agentworld_core.membership.rotation import RefusedChange, is_at_rest
 from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
 from agentworld_core.planning.changes import fixed_modules, not_effective, without_effect
 from agentworld_core.planning.cluster import NodePlan, Topology, tolerated_faults
-from agentworld_core.planning.membership import FORCE_REMOVE, TOO_MANY_LEAVING
+from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES, TOO_MANY_LEAVING
 from agentworld_core.world.modules.capacity import size_warning
+from agentworld_core.world.modules.records import APPROVED, PROPOSED
 
 STALLED_MS = 300_000
-"""A revocation that some node has not confirmed for this long deserves attention."""
+"""A wait that makes no progress for this long is reported, such as for a node to confirm a revocation."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,6 +82,21 @@ class Situation(Observation):
         return sorted({*others, *(node.node_id for node in self.validators if self.can_vote(node))})
 
     @property
+    def available(self) -> list[str]:
+        """The ids of the members to show as available: ``present``, and the members that only lack a quorum.
+
+        Without a quorum the remaining nodes are not in sync either, so ``present`` alone would count them as failed.
+        """
+        answers = [self.statuses.get(node.name) for node in self.validators if self.is_member(node)]
+        waiting = [status for status in answers if status is not None and status.awaits_quorum]
+        own = [status.node_id for status in waiting if status.voting]
+        seen = [member.node_id for status in waiting for member in status.members if member.in_step]
+        member_ids = {*self.present, *own, *(name for name in seen if name in self.membership.elsewhere)}
+        if self.directory is None or is_quorum(self.directory, member_ids):
+            return self.present  # they are enough, but have yet to find each other
+        return sorted(member_ids)
+
+    @property
     def others_away(self) -> list[str]:
         """The ids of the members that others run and that cannot be counted on now."""
         present = self.present
@@ -95,9 +113,26 @@ class Situation(Observation):
         """True when the node can vote and its home has nothing against it."""
         return self.can_vote(node)
 
+    def is_away_by_plan(self, name: str) -> bool:
+        """Return whether a validator is being restarted, or lacks its quorum while another one is."""
+        status = self.statuses.get(name)
+        return name in self.restarting or (bool(self.restarting) and status is not None and status.awaits_quorum)
+
     def describe_silent(self, node: NodePlan) -> str:
         """Returns the name of a node that does not answer, with what its home knows of it."""
         return f"{node.name} (does not answer)"
+
+    def explain_silence(self, name: str) -> str:  # noqa: ARG002 - Kubernetes knows more about the pod
+        """Return the known reason why a node does not answer."""
+        return "does not answer"
+
+    def describe_own_skew(self, skew: clock_skew.ClockSkew) -> str:
+        """Return the sentence about the wrong clock of one of this World's own nodes."""
+        return skew.describe()
+
+    def how_to_govern(self, step: str, proposal: int) -> str:
+        """Return the command for a step of a proposal that needs a governance key."""
+        return f"agentworld proposal {step} {proposal}"
 
     def how_to_sign(self, draft: Draft) -> str:
         """Returns the command with which a person signs a document that waits."""
@@ -226,10 +261,38 @@ _EXPECTED = {
 def is_expected(condition: Mapping[str, Any]) -> bool:
     """True for a condition of a World, as it is written, that is as it should be."""
     status = str(condition["status"])
-    return _EXPECTED.get(str(condition["type"]), status) == status
+    # With these reasons Progressing is False, as in a healthy World, although something waits for a person.
+    waits = condition.get("reason") in (reasons.ROLLOUT_PENDING, reasons.PROPOSAL_OPEN, reasons.SIGNATURES_MISSING)
+    return _EXPECTED.get(str(condition["type"]), status) == status and not waits
 
 
-_HAD_QUORUM = (reasons.AS_EXPECTED, reasons.RESTARTING, reasons.QUORUM_LOST, reasons.BLOCKS_LOST)
+_OBSERVED = (
+    reasons.READY,
+    reasons.QUORUM_AVAILABLE,
+    reasons.MOVING,
+    reasons.DIRECTORY_CONVERGED,
+    reasons.REVOCATIONS_CONVERGED,
+    reasons.ALERTS_DELIVERED,
+    reasons.FAULT_TOLERANT,
+)
+"""The conditions that depend on the answers of the nodes."""
+
+
+def mark_unobserved(before: Stored, reason: str) -> list[Condition]:
+    """Return the healthy conditions as Unknown, for a pass that cannot poll the nodes. Known faults stay reported."""
+    healthy = [kind for kind in _OBSERVED if before.get(kind, {}).get("status") == TRUE]
+    return [unknown(kind, reason, "the nodes are not checked until the cause in Degraded is fixed") for kind in healthy]
+
+
+_HAD_QUORUM = (
+    reasons.AS_EXPECTED,
+    reasons.RESTARTING,
+    reasons.QUORUM_LOST,
+    reasons.BLOCKS_LOST,
+    # From mark_unobserved.
+    reasons.INVALID_SPEC,
+    reasons.SUPERVISOR_FAILED,
+)
 """Reasons of QuorumAvailable once enough validators could vote."""
 
 _NEED_A_PERSON = (
@@ -245,6 +308,7 @@ _NEED_A_PERSON = (
 _LATER = (
     reasons.INVALID_KEY,
     reasons.REMOVAL_REFUSED,
+    reasons.CHANGE_REFUSED,
     reasons.REVOCATION_REFUSED,
     reasons.DIRECTORY_REFUSED,
     reasons.SIGNATURES_MISSING,
@@ -253,9 +317,12 @@ _LATER = (
     reasons.KEY_REFUSED,
     reasons.EQUIVOCATION,
     reasons.NODES_NOT_READY,
+    reasons.QUORUM_LOST,
+    CLOCKS_DIFFER,
     reasons.VOLUME_NEARLY_FULL,
     reasons.STATE_NEARLY_FULL,
     reasons.NOT_BACKED_UP,
+    reasons.PROGRESS_DEADLINE_EXCEEDED,
 )
 """Reasons why a world is Degraded that are less pressing than what else its home finds, the most pressing first."""
 
@@ -279,8 +346,13 @@ def judge(now: Situation, before: Stored, *, found: Iterable[Condition] = ()) ->
     if now.topology.party and now.genesis is not None:
         said.pop(reasons.SIGNATURES_MISSING, "")  # any party may propose, and nobody has to agree
     found += [true(reasons.DEGRADED, reason, said[reason]) for reason in _NEED_A_PERSON if reason in said]
-    found += [true(reasons.DEGRADED, *fault) for fault in (*_faults(now), *_away(now, before))]
-    return [*_beginning(now, found), *quorum, *found, *_ready(now, quorum), *_moving(now), *_alerts(now, before)]
+    # If only other parties or suspended validators are missing, no node of this World is to blame for a lost quorum.
+    lost = [(item.reason, item.message) for item in quorum if item.reason == reasons.QUORUM_LOST]
+    away = [*_away(now, before)] or lost
+    found += [true(reasons.DEGRADED, *fault) for fault in (*_faults(now), *away)]
+    found += [*_tolerance(now, quorum), *_clocks(now), *_proposals(now)]
+    found = [*_beginning(now, found), *quorum, *found, *_ready(now, quorum), *_moving(now), *_alerts(now, before)]
+    return [*found, *_unknown(now)]
 
 
 def one_of_each(found: Sequence[Condition]) -> list[Condition]:
@@ -293,6 +365,8 @@ def one_of_each(found: Sequence[Condition]) -> list[Condition]:
         items = [item for item in found if item.type == kind]
         if kind == reasons.DEGRADED:
             items.sort(key=_pressing)
+        else:
+            items.sort(key=lambda item: item.reason == reasons.PROPOSAL_OPEN)  # it must not hide a held rollout
         first, *others = items or [Condition(type=kind, status=status, reason=reasons.AS_EXPECTED)]
         if kind == reasons.DEGRADED:
             # Who cannot vote follows from the others.
@@ -358,10 +432,11 @@ def _faults(now: Situation) -> Iterator[tuple[str, str]]:
     newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
     if newest is not None and (warning := size_warning(newest.state_bytes, newest.state_limit_bytes)):
         yield reasons.STATE_NEARLY_FULL, warning
-    if now.refusal is not None:
+    if now.refusal is not None and now.refusal.reason != OLDER_NODES:
         says = f"{listing(now.refusal.names)} {now.refusal.what}: {now.refusal.message}"
         remedy = f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
-        yield reasons.REMOVAL_REFUSED, f"{says}{remedy if _goes_on_without(now, now.refusal) else ''}"
+        reason = reasons.REMOVAL_REFUSED if now.refusal.is_removal else reasons.CHANGE_REFUSED
+        yield reason, f"{says}{remedy if _goes_on_without(now, now.refusal) else ''}"
     members = now.directory.members if now.directory is not None else ()
     # A key that no directory trusts any more does no harm, while the proof stays for ever.
     counting = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
@@ -390,13 +465,12 @@ def _away(now: Situation, before: Stored) -> Iterator[tuple[str, str]]:
     Who is restarted on purpose is no trouble as such, and does not end one that was there before.
     """
     has_run = before.get(reasons.QUORUM_AVAILABLE, {}).get("reason") in _HAD_QUORUM
-    away = [
-        node
-        for node in now.topology.members
-        if now.is_member(node) and not now.can_vote(node) and not now.is_suspended(node)
-    ]
+    # While no node answers, the directory is not known, and every validator counts as a member.
+    members = [node for node in now.topology.members if now.directory is None or now.is_member(node)]
+    available = now.available
+    away = [node for node in members if node.node_id not in available and not now.is_suspended(node)]
     is_trouble = before.get(reasons.DEGRADED, {}).get("reason") == reasons.NODES_NOT_READY or any(
-        node.name not in now.restarting for node in away
+        not now.is_away_by_plan(node.name) for node in away
     )
     if has_run and away and is_trouble:
         names = [node.name if node.name in now.statuses else now.describe_silent(node) for node in away]
@@ -415,7 +489,7 @@ def _quorum(now: Situation, before: Stored) -> Iterator[Condition]:
     if lost := _lost_blocks(now):
         yield false(kind, reasons.BLOCKS_LOST, lost)
         return
-    able = now.present
+    able = now.available
     weight = sum(member.weight for member in now.directory.members if member.member_id in able)
     needed, total = quorum_weight(now.directory), total_weight(now.directory)
     if weight < needed:
@@ -442,13 +516,81 @@ def _others(now: Situation) -> Iterator[Condition]:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, found)
 
 
+def _tolerance(now: Situation, quorum: Sequence[Condition]) -> Iterator[Condition]:
+    """Yield that the validators which are away have used up the fault tolerance. A planned restart does not count."""
+    if now.directory is None or now.topology.world.spec.hibernated:
+        return
+    if quorum:
+        yield dataclasses.replace(quorum[0], type=reasons.FAULT_TOLERANT)
+        return
+    restarting = [node.node_id for node in now.validators if node.name in now.restarting and not now.is_suspended(node)]
+    counted = {*now.present, *restarting}
+    away = [member.member_id for member in now.directory.members if member.member_id not in counted]
+    weights = [member.weight for member in now.directory.members if member.member_id in counted]
+    if away and sum(weights) - max(weights, default=0) < quorum_weight(now.directory):
+        message = f"without {listing(away)}, the world stops if one more validator fails"
+        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, message)
+
+
+def _clocks(now: Situation) -> Iterator[Condition]:
+    """Yield the wrong clocks. Those of other parties cost fault tolerance, but are not this World's to fix."""
+    skews: dict[str, clock_skew.ClockSkew] = {}
+    for _, status in sorted(now.statuses.items()):
+        for skew in status.clock_skews:
+            if skew.node_id not in skews or skew.node_id == status.node_id:
+                skews[skew.node_id] = skew
+    elsewhere = now.membership.elsewhere
+    own = [now.describe_own_skew(skew) for name, skew in sorted(skews.items()) if name not in elsewhere]
+    others = [skew.describe() for name, skew in sorted(skews.items()) if name in elsewhere]
+    if own:
+        yield true(reasons.DEGRADED, CLOCKS_DIFFER, _joined([*dict.fromkeys(own), clock_skew.REMEDY]))
+    if others:
+        yield false(reasons.FAULT_TOLERANT, CLOCKS_DIFFER, _joined([*others, clock_skew.REMEDY]))
+
+
+def _proposals(now: Situation) -> Iterator[Condition]:
+    """Yield the open proposals of a shared world with their next step. Nothing else tells a party about them."""
+    newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
+    if not now.topology.party or newest is None or now.directory is None:
+        return
+    party_of_key = key_names(now.directory)
+    governing = {key.key_id: party_of_key.get(key.key_id, key.key_id) for key in usable_governance(now.directory)}
+    sentences = []
+    for proposal in newest.open_proposals:
+        number = proposal.number
+        missing = sorted(party for key_id, party in governing.items() if key_id not in proposal.key_ids)
+        if proposal.state == PROPOSED:
+            step = f"has not been shadowed. Next: `{now.how_to_govern('shadow', number)}`"
+        elif proposal.state == APPROVED:
+            step = f"is approved. Next: `{now.how_to_govern('apply', number)}`"
+        elif now.topology.party in missing:
+            commands = f"`agentworld proposal show {number}`, then `{now.how_to_govern('approve', number)}`"
+            step = f"waits for the approval of this party. Next: {commands}"
+        else:
+            step = f"waits for the approval of {listing(missing)}. This party has signed it"
+        sentences.append(f"proposal {number} {step}")
+    if sentences and now.topology.party in governing.values():
+        yield false(reasons.PROGRESSING, reasons.PROPOSAL_OPEN, _joined(sentences))
+
+
+def _unknown(now: Situation) -> Iterator[Condition]:
+    """Yield Unknown for the conditions that would otherwise be True only because no validator reports a fault."""
+    if any(node.name in now.statuses for node in now.validators) and now.directory is not None:
+        return
+    for kind in (reasons.REVOCATIONS_CONVERGED, reasons.ALERTS_DELIVERED, reasons.FAULT_TOLERANT):
+        if now.topology.world.spec.hibernated:
+            yield dataclasses.replace(_hibernated(kind), status=reasons.UNKNOWN)
+        else:
+            yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
+
+
 def _why_no_quorum(now: Situation, before: str) -> str:
     """Returns the reason for a missing quorum; a world of few validators lacks it whenever one is restarted."""
     if before not in _HAD_QUORUM:
         return reasons.STARTING
     away = [node.name for node in now.topology.members if not (now.can_vote(node) or now.is_suspended(node))]
-    away += now.others_away
-    is_planned = before in (reasons.AS_EXPECTED, reasons.RESTARTING) and {*away} <= {*now.restarting}
+    away += [name for name in now.others_away if name not in now.available]
+    is_planned = before in (reasons.AS_EXPECTED, reasons.RESTARTING) and all(map(now.is_away_by_plan, away))
     return reasons.RESTARTING if is_planned else reasons.QUORUM_LOST
 
 
@@ -494,6 +636,8 @@ def _progressing(now: Situation) -> Iterator[Condition]:
         yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, now.unsigned))
     if pending is not None:
         yield true(kind, reasons.DIRECTORY_PENDING, _on_its_way(pending))
+    if now.refusal is not None and now.refusal.reason == OLDER_NODES:
+        yield true(kind, reasons.UPGRADE_PENDING, now.refusal.message)
     leaving = [node.name for node in now.validators if node.leaving and now.is_member(node)]
     if leaving and now.refusal is None:
         yield true(kind, reasons.LEAVING, f"they leave the list of members, then their nodes stop: {listing(leaving)}")
@@ -526,6 +670,8 @@ def _moving(now: Situation) -> Iterator[Condition]:
         # Whether it is idle or busy changes with every action, and is no matter for a condition.
         remedy = f"`{now.how_to_ask_for_votes()}` shows more; {_loss(now)}"
         yield false(kind, verdict.state, f"{verdict.message}. {remedy}")
+    elif verdict.state in (reasons.STARTING, CATCHING_UP):
+        yield unknown(kind, reasons.STARTING, "no validator has caught up, so none knows whether a block is due")
 
 
 def _directory(now: Situation) -> Iterator[Condition]:
@@ -563,6 +709,8 @@ def _revocations(now: Situation, before: Stored) -> Iterator[Condition]:
     waiting = [draft for draft in now.unsigned if isinstance(draft.document, Revocation)]
     if waiting:
         yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, waiting))
+    if not waiting:
+        yield from _unsigned_revocations(now)
     found = now.differing()
     differing = {name: f"{name} ({item.state} since {timestamp(item.since_ms)})" for name, item in found.items()}
     pending = dict.fromkeys(name for key_id in now.membership.statements for name in now.unconfirmed(key_id))
@@ -583,6 +731,24 @@ def _revocations(now: Situation, before: Stored) -> Iterator[Condition]:
         yield false(kind, reasons.NODES_DIVERGED, f"{says}. {remedy}")
     if plan.unknown:
         yield true(kind, reasons.UNKNOWN_KEY, no_such_key(plan.unknown))
+
+
+def _unsigned_revocations(now: Situation) -> Iterator[Condition]:
+    """Yield the entries of ``spec.revoked`` that have not been signed yet, and so have reached no node."""
+    plan, spec = now.membership.revocations, now.topology.world.spec
+    listed = [entry.key_id for entry in now.directory.revoked] if now.directory else []
+    handled = {*now.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
+    key_ids = [entry.key_id for key in now.topology.keys for entry in key.spec.revoked if entry.key_id not in handled]
+    if not key_ids:
+        return
+    if spec.paused or spec.hibernated:
+        cause = f"spec.{'paused' if spec.paused else 'hibernated'} is set"
+    elif now.membership.in_force is None:
+        cause = "no node is in sync"
+    else:
+        cause = "the revocation has not been signed; if this lasts, see Degraded"
+    message = f"not revoked yet: {listing(key_ids)}, because {cause}"
+    yield false(reasons.REVOCATIONS_CONVERGED, reasons.REVOCATION_PENDING, message)
 
 
 def no_such_key(key_ids: Sequence[str]) -> str:
@@ -622,7 +788,7 @@ def _hibernated(kind: str) -> Condition:
 
 
 def _on_its_way(pending: Directory) -> str:
-    return f"the next list of members ({pending.reason}) is signed, and in force in a few blocks"
+    return f"the next list of members (epoch {pending.epoch}: {pending.reason}) is signed, and in force in a few blocks"
 
 
 def _unsigned(now: Situation, drafts: Sequence[Draft]) -> str:

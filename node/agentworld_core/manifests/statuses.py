@@ -255,6 +255,15 @@ class Endpoints:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Wait:
+    """Something that the World waits for, and that should end by itself."""
+
+    id: Id  #: Identifies the wait. It changes when the wait makes progress.
+    condition: Word  #: Type of the condition that waits.
+    deadline: Time  #: When Degraded reports the wait, with the reason ProgressDeadlineExceeded.
+
+
+@dataclass(frozen=True, kw_only=True)
 class WorldStatus:
     """What the world is; derived, and made again when lost."""
 
@@ -262,6 +271,8 @@ class WorldStatus:
     #: What is true of this resource right now: Ready, Initialized, Progressing, Degraded, QuorumAvailable, Moving,
     #: DirectoryConverged, RevocationsConverged, AlertsDelivered, Paused, FaultTolerant and FieldsEffective.
     conditions: Conditions = ()
+    #: The deadline of each wait that should end by itself.
+    waits: Annotated[tuple[Wait, ...], items(section(Wait), 16, by=["id"])] = ()
     phase: Annotated[str, text(32)] = ""  #: One word that sums up the conditions, for people.
     genesis_hash: Hash = ""  #: Hash (BLAKE3) of the genesis, with which the world begins; set once.
     head: WorldHead | None = None  #: The newest committed block.

@@ -26,6 +26,7 @@ from agentworld_core.messages import MAX_MEMBER_KEYS, Directory, KeyEntry, Revok
 CONFIRM_TIMEOUT_MS = 60_000
 """From then on a quorum of the validators is enough to confirm a directory."""
 
+_MAY_NOT_LEAVE = "may not leave"
 _WAITS = {
     "NotAMember": "{names} is not a member",
     "DirectoryPending": "the list of members that trusts it is on its way",
@@ -383,7 +384,12 @@ class RefusedChange:
     reason: str
     message: str
     names: tuple[str, ...] = ()
-    what: str = "may not leave"
+    what: str = _MAY_NOT_LEAVE
+
+    @property
+    def is_removal(self) -> bool:
+        """True when the refused change is that members leave."""
+        return self.what == _MAY_NOT_LEAVE
 
 
 @dataclass(frozen=True)

@@ -59,6 +59,9 @@ FORCE_REMOVE = "agentworld.dev/force-remove"
 TOO_MANY_LEAVING = "TooManyLeaving"
 """Reason of a refusal that can be forced: those who stay are too few to lack one of those who leave on the way."""
 
+OLDER_NODES = "OlderNodes"
+"""Reason why a protocol upgrade waits: some validators have not reported that they support the version."""
+
 MAX_REASON = 256
 
 
@@ -317,8 +320,11 @@ def _unknown_rules(facts: MembershipInputs) -> RefusedChange | None:
     older = [name for name in names if name not in facts.reports or facts.reports[name].rules < wanted]
     if wanted <= facts.current.rules or not older:
         return None
-    says = f"{', '.join(older)} must first say that they know them: give them an image of this release"
-    return RefusedChange("OlderNodes", f"spec.governance.rules: {says}", ("the rules of actions",), "may not change")
+    message = (
+        f"spec.governance.rules: {', '.join(older)} must first support protocol version {wanted}."
+        " Start the validators that do not run, and upgrade those that run an older release"
+    )
+    return RefusedChange(OLDER_NODES, message, ("the protocol version",), "may not change")
 
 
 def _rules(facts: MembershipInputs, *, stalled: bool, unknown: bool) -> DirectoryChanges | None:

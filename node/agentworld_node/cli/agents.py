@@ -362,6 +362,10 @@ def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tup
     return [(label, problem) for label, problem in rows if problem]
 
 
+def _describe_sync(status: NodeStatus) -> str:
+    return f"waiting: {status.sync_reason}" if status.awaits_quorum else f"{status.sync_state} (lag {status.lag})"
+
+
 def _summarize_clocks(status: NodeStatus) -> str:
     """Return the wrong clocks, or else the largest offset and the validators that were not measured."""
     offsets = [abs(member.clock_offset_ms) for member in status.members if member.clock_offset_ms is not None]
@@ -389,7 +393,7 @@ def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
                 ("writer", f"{found['writer']['holder'] or '-'} (term {found['writer']['term']})"),
                 ("revocations", _revocations(NodeStatus.from_json(found))),
                 ("signing key", found["signing"]["active_key_id"] or "-"),
-                ("sync", f"{found['sync']['state']} (lag {found['sync']['lag']})"),
+                ("sync", _describe_sync(NodeStatus.from_json(found))),
                 ("mempool", found["mempool"]["actions"]),
                 ("progress", found["consensus"]["message"]),
                 *_proposer_problems(NodeStatus.from_json(found), world),

@@ -30,6 +30,7 @@ _STYLES = {
     "Failed": "red",
     "Away": "red",
     "Lagging": "yellow",
+    "Waiting": "yellow",
     "Draining": "yellow",
 }
 
@@ -153,7 +154,8 @@ def print_world(state: WorldState) -> None:
     console.print(world_table(state))
     if state.progress and not state.stalled:  # of a stall the notes tell, with its reason
         console.print(f"[green]progress[/] {escape(state.progress)}")
-    console.print(rows_text(["Key", "Signs for", "Generation", "Key id", "State", ""], key_rows(state)))
+    if state.keys:
+        console.print(rows_text(["Key", "Signs for", "Generation", "Key id", "State", ""], key_rows(state)))
     if state.revocations:
         rows = [
             (item.key_id, item.reason, item.applied_by, ", ".join(item.pending_nodes)) for item in state.revocations

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import monotonic_ms, unix_ms
+from agentworld_client.clock_skew import ClockSkew
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.home import Signed
 from agentworld_client.judge import Situation
@@ -56,6 +57,9 @@ class Pass(Situation):
     def how_to_sign(self, draft: Draft) -> str:
         file = shlex.quote(str(self.folder / UNSIGNED / draft.file_name))
         return f"agentworld governance sign {file}{'' if draft.is_shared else ' --key KEY'}"
+
+    def describe_own_skew(self, skew: ClockSkew) -> str:
+        return skew.describe("this machine's clock")
 
     def roll_waits(self, node: NodePlan) -> str:
         """Returns what a node waits for before it is started anew: the other parties of a shared world."""

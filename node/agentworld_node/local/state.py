@@ -12,7 +12,7 @@ from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"
 """Phase of a world whose genesis waits for signatures."""
-ANSWERING = ("Voting", "Serving", "Lagging", "Syncing", "Draining")
+ANSWERING = ("Voting", "Serving", "Lagging", "Waiting", "Syncing", "Draining")
 """Phases of a node that runs and answers."""
 
 
@@ -38,7 +38,7 @@ class NodeState:
 
 @dataclass(frozen=True, kw_only=True)
 class MemberState:
-    """A member that somebody else runs, as the nodes here see it: ``Voting``, ``Lagging`` or ``Away``."""
+    """A member that another party runs: ``Voting``, ``Waiting`` for a quorum, ``Lagging`` or ``Away``."""
 
     node_id: str
     party: str
@@ -99,6 +99,8 @@ class WorldState:
     problems: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     conditions: tuple[Mapping[str, Any], ...] = ()
+    waits: tuple[Mapping[str, Any], ...] = ()
+    """The deadline of each wait in ``conditions``, like ``status.waits`` on Kubernetes."""
     settled: bool = False
     stalled: bool = False
     progress: str = ""

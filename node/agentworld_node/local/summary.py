@@ -8,8 +8,10 @@ from collections.abc import Iterator, Sequence
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import moment_text
 from agentworld_client.conditions import TRUE, dated, true
+from agentworld_client.deadlines import check_deadlines
 from agentworld_client.judge import judge, one_of_each
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
+from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_at_rest
 from agentworld_core.planning.cluster import NodePlan
@@ -22,6 +24,18 @@ from agentworld_node.local.state import MembershipKeyState, MemberState, NodeSta
 _AT_REST = ("Voting", "Serving", "Suspended", "Stopped")
 _ELSEWHERE = (reasons.AS_EXPECTED, reasons.STARTING, reasons.NODES_UNREACHABLE, reasons.NODES_PENDING, reasons.ROTATION)
 """Reasons that change all the time while a world starts or a key rotates: the rows of nodes and keys tell of them."""
+
+# Reasons of Degraded that are notes and not problems, because commands that wait for the world to settle fail on a
+# problem. Validators that are away or slow may come back by themselves. A world with a wrong clock, a nearly full state
+# or a postponed beat must still start, because only a running world can get a higher limit or corrected rules.
+_WARNINGS = (
+    reasons.NODES_NOT_READY,
+    reasons.QUORUM_LOST,
+    reasons.PROGRESS_DEADLINE_EXCEEDED,
+    CLOCKS_DIFFER,
+    reasons.STATE_NEARLY_FULL,
+    reasons.BEAT_POSTPONED,
+)
 
 
 def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldState) -> WorldState:
@@ -51,13 +65,14 @@ def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldStat
         term=newest.writer_term,
         epoch=0 if directory is None else directory.epoch,
         pending_epoch=0 if pending is None else pending.epoch,
-        voting=len(seen.present),
+        voting=len(seen.available),
         members=0 if directory is None else len(directory.members),
         tolerates=seen.tolerates,
         party=seen.topology.party,
         others=tuple(_others(seen)),
         nodes=nodes,
-        keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else (),
+        # Without a node in sync there is no plan, and no key changes either.
+        keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else base.keys,
         revocations=revocations,
         notes=(*state.notes, *_waits(seen), *rolls, *_not_backed_up(storage)),
         settled=_is_settled(seen, nodes, revocations) and not state.problems and not rolls,
@@ -71,15 +86,16 @@ def with_findings(base: WorldState, seen: Pass) -> WorldState:
     """Returns a state with what is wrong with the world or under way, as conditions and in words."""
     before = {row["type"]: row for row in base.conditions}
     found = judge(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in seen.faults])
-    # Who cannot vote now may come back by itself; all else that is wrong needs a person. A nearly full state and a
-    # postponed beat are only notes. Commands that wait for the world to settle fail on a problem, and such a world must
-    # still start, because only a running world can get a higher limit or corrected rules.
-    warnings = (reasons.NODES_NOT_READY, reasons.STATE_NEARLY_FULL, reasons.BEAT_POSTPONED)
-    faults = [item for item in found if item.type == reasons.DEGRADED and item.reason not in warnings]
+    deadlines = check_deadlines(seen, found, base.waits)
+    found += deadlines.overdue
+    faults = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
     told = [*_ELSEWHERE, *(item.reason for item in faults)]
+    if any(item.reason == reasons.QUORUM_LOST for item in found):
+        told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they name the same validators again
     return dataclasses.replace(
         base,
         conditions=tuple(dated(one_of_each(found), before, now_ms=seen.now_ms)),
+        waits=deadlines.waits,
         problems=tuple(f"{item.reason}: {item.message}" for item in faults),
         notes=tuple(dict.fromkeys(f"{item.reason}: {item.message}" for item in found if item.reason not in told)),
     )
@@ -109,7 +125,7 @@ def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> Nod
 
 
 def _others(seen: Pass) -> Iterator[MemberState]:
-    present = seen.present
+    phases = dict.fromkeys(seen.available, "Waiting") | dict.fromkeys(seen.present, "Voting")
     for member in seen.directory.members if seen.directory else ():
         views = [one for status in seen.statuses.values() for one in status.members if one.node_id == member.member_id]
         absent = "Lagging" if any(view.connected for view in views) else "Away"
@@ -119,7 +135,7 @@ def _others(seen: Pass) -> Iterator[MemberState]:
                 party=party_of(member),
                 weight=member.weight,
                 address=address_of(member),
-                phase="Voting" if member.member_id in present else absent,
+                phase=phases.get(member.member_id, absent),
                 height=max((view.height for view in views), default=0),
             )
 
@@ -145,6 +161,8 @@ def _validator_phase(node: NodePlan, seen: Pass, report: NodeStatus) -> tuple[st
         return "Syncing", "votes when it is admitted" if seen.topology.party else "joins when it has caught up"
     if report.voting and report.in_sync:
         return "Voting", ""
+    if node.node_id in seen.available:
+        return "Waiting", "too few validators are connected"
     if report.sync_state == SYNCING:
         return "Syncing", report.sync_reason
     return "Lagging", report.sync_reason or "; ".join(report.key_problems) or "it has no key that counts"

@@ -22,7 +22,7 @@ from agentworld_client.clock import unix_ms
 from agentworld_client.conditions import dated, true
 from agentworld_client.extras import libp2p_notice
 from agentworld_client.governor import doubtful_kinds
-from agentworld_client.judge import about_manifests, no_such_key
+from agentworld_client.judge import about_manifests, mark_unobserved, no_such_key
 from agentworld_client.system_errors import SystemRefused, explained
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
@@ -341,7 +341,8 @@ class Supervisor:
             if problems != self.state.problems:
                 log.exception("this pass failed")
             before = {row["type"]: row for row in self.state.conditions}
-            conditions = tuple((before | {fault.type: dated([fault], before, now_ms=unix_ms())[0]}).values())
+            changed = dated([fault, *mark_unobserved(before, fault.reason)], before, now_ms=unix_ms())
+            conditions = tuple((before | {row["type"]: row for row in changed}).values())
             self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
             return False
         self._directory = seen.membership.directory or self._directory

@@ -8,19 +8,26 @@ from typing import Any
 
 from agentworld_client import conditions as reasons
 from agentworld_client.conditions import TRUE, Condition, Stored, false, listing, true
+from agentworld_client.deadlines import check_deadlines
 from agentworld_client.judge import judge, one_of_each
 from agentworld_client.status import NO_KEYS
 from agentworld_operator.plan.facts import WorldFacts
 
 
-def world_conditions(facts: WorldFacts, stored: Stored, replay: Sequence[Mapping[str, Any]]) -> list[Condition]:
-    """Returns all conditions of a World; ``replay`` are the rows of its status about the alerts of each validator."""
+def world_conditions(
+    facts: WorldFacts, stored: Stored, *, replay: Sequence[Mapping[str, Any]], waits: Sequence[Mapping[str, Any]]
+) -> tuple[list[Condition], list[dict[str, str]]]:
+    """Return all conditions of a World and its new ``status.waits``.
+
+    ``replay`` are the status rows about the alerts of each validator, and ``waits`` are the stored waits.
+    """
     late = {str(row["targetNode"]): (row.get("deadLetters") or 0, row.get("pending") or 0) for row in replay}
     facts = dataclasses.replace(facts, dead_letters=late)
     rolling = [*_rolling(facts)]
     moving = [item for item in rolling if item.status == TRUE]
     found = [*judge(facts, stored, found=[*_in_cluster(facts), *moving]), *rolling]
-    return one_of_each(found)
+    deadlines = check_deadlines(facts, found, waits)
+    return one_of_each([*found, *deadlines.overdue]), list(deadlines.waits)
 
 
 def _in_cluster(facts: WorldFacts) -> Iterator[Condition]:

@@ -120,6 +120,15 @@ class WorldFacts(Situation):
         place = self.pod(node.name).place or "a machine"
         return f"{node.name} (does not answer, on {place})" if self.is_silent(node) else node.name
 
+    def explain_silence(self, name: str) -> str:
+        pod = {**self.pods, **self.gateways, **self.observers}.get(name)
+        if pod is not None and pod.started:
+            return super().explain_silence(name)
+        return f"has not started (see `kubectl -n {self.topology.world.metadata.namespace} describe pod {name}`)"
+
+    def how_to_govern(self, step: str, proposal: int) -> str:
+        return f"{super().how_to_govern(step, proposal)} --key KEY"
+
     def can_vote(self, node: NodePlan) -> bool:
         # What a node says of itself right after its start is not enough: it has yet to meet the others.
         return super().can_vote(node) and self.pod(node.name).settled

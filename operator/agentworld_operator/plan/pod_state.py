@@ -94,7 +94,8 @@ RESTART_MS = 180_000
 def is_restarting(pod: PodFacts, *, now_ms: int) -> bool:
     """True for the pod of a validator that ends, or has yet to be ready for the first time, with nothing against it."""
     has_begun = pod.exists and pod.started and pod.settled
-    return not (pod.reason or has_begun) and 0 <= now_ms - pod.since_ms < RESTART_MS
+    # The age may be negative. A pass reads its clock first and creates the pod later, and the API server has its own.
+    return not (pod.reason or has_begun) and abs(now_ms - pod.since_ms) < RESTART_MS
 
 
 def peer_port(pod: Mapping[str, Any]) -> int | None:

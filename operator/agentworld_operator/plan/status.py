@@ -9,6 +9,7 @@ from typing import Any
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import timestamp
 from agentworld_client.conditions import TRUE, Condition, false, true, unknown
+from agentworld_client.judge import mark_unobserved
 from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
@@ -35,11 +36,12 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
     world = facts.topology.world
     before = stored.get("status") or {}
     rows = redelivery_rows(facts, before.get("replay") or [])
-    conditions = world_conditions(facts, conditions_of(stored), rows)
+    conditions, waits = world_conditions(facts, conditions_of(stored), replay=rows, waits=before.get("waits") or [])
     result = whole(
         WorldStatus,
         {
             **observed(stored, conditions, now_ms=facts.now_ms),
+            "waits": waits,
             "phase": world_phase(facts, conditions),
             # Kept while the genesis is gone, as it tells which one is the right one.
             "genesisHash": facts.genesis_hash or before.get("genesisHash"),
@@ -71,12 +73,14 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
 
 
 def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:
-    """Returns the status of a resource whose spec breaks a rule: all else stays as it was, and so does what runs."""
-    status = {
-        **(stored.get("status") or {}),
-        **observed(stored, [false(reasons.READY, reason, message)], now_ms=now_ms),
-    }
-    kept = [item for kind, item in conditions_of(stored).items() if kind != reasons.READY]
+    """Return the status of a resource whose spec breaks a rule. Its nodes keep running, but are not polled."""
+    changed = [false(reasons.READY, reason, message)]
+    if stored["kind"] == "World":
+        unobserved = [item for item in mark_unobserved(conditions_of(stored), reason) if item.type != reasons.READY]
+        changed += [true(reasons.DEGRADED, reason, message), *unobserved]
+    status = {**(stored.get("status") or {}), **observed(stored, changed, now_ms=now_ms)}
+    changed_types = {item.type for item in changed}
+    kept = [item for kind, item in conditions_of(stored).items() if kind not in changed_types]
     status["conditions"] += [{**item, "observedGeneration": status["observedGeneration"]} for item in kept]
     if stored["kind"] == "World":
         status["phase"] = "Invalid"
@@ -151,7 +155,7 @@ def _validators(facts: WorldFacts) -> dict[str, Any]:
     if facts.directory is None:
         return {name: value for name, value in found.items() if name not in ("quorum", "tolerates")}
     weights = {member.member_id: member.weight for member in facts.directory.members}
-    return {**found, "votes": f"{sum(weights.get(name, 0) for name in facts.present)}/{sum(weights.values())}"}
+    return {**found, "votes": f"{sum(weights.get(name, 0) for name in facts.available)}/{sum(weights.values())}"}
 
 
 def _parties(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
@@ -351,11 +355,13 @@ def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
         problem = facts.wrong_keys[f"MembershipKey {node.key}"]
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))
+    lacks_quorum = node.node_id in facts.available
+    lagging = "it waits for a quorum of the validators" if lacks_quorum else "it is behind the head and catches up"
     by_stage = {
         "Draining": (reasons.LEAVING, "it leaves the list of members, then its pod goes"),
         "Suspended": (reasons.SUSPENDED, "its pod is stopped on purpose and its data kept; it remains a member"),
         "Syncing": (reasons.SYNCING, "it catches up; it votes once it has"),
-        "Lagging": (reasons.SYNCING, "it is behind the head and catches up"),
+        "Lagging": (reasons.SYNCING, lagging),
         "Voting": (reasons.STARTING, "it votes, but its pod does not report ready yet"),
         "Serving": (reasons.STARTING, "it has all blocks, but its pod does not report ready yet"),
     }

@@ -42,8 +42,14 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     if quorum.get("reason") == reasons.QUORUM_LOST and had.get("reason") != reasons.QUORUM_LOST:
         yield EventRecord(reasons.QUORUM_LOST, str(quorum.get("message")), type=WARNING)
     degraded, was = condition_of(status, reasons.DEGRADED), condition_of(before, reasons.DEGRADED)
-    # Of two votes the event of the Validator tells.
-    quiet = (reasons.INVALID_SPEC, reasons.NODES_NOT_READY, reasons.EQUIVOCATION, was.get("reason"))
+    # A lost quorum has its event above, and a double vote has one on the Validator.
+    quiet = (
+        reasons.INVALID_SPEC,
+        reasons.NODES_NOT_READY,
+        reasons.QUORUM_LOST,
+        reasons.EQUIVOCATION,
+        was.get("reason"),
+    )
     if degraded.get("status") == TRUE and degraded.get("reason") not in quiet:
         yield EventRecord(str(degraded.get("reason")), str(degraded.get("message")), type=WARNING)
     yield from _writer(before, status)

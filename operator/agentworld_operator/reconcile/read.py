@@ -16,6 +16,7 @@ from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World, parse_manifest
 from agentworld_core.messages import Directory, Equivocation, Genesis
 from agentworld_core.planning.cluster import WORLD_LABEL, why_not_named
+from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILDREN, KubernetesApi
 from agentworld_operator.plan.pod_state import PodFacts
@@ -159,6 +160,9 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
             (status.reconciliation.compared_ms > 0, status.reconciliation.members),
             (status.bucket_complete, status.bucket_problem, status.bucket_late),
             status.nearly_full,
+            (status.key_problems, status.beat_problem, status.open_proposals),
+            bool(size_warning(status.state_bytes, status.state_limit_bytes)),
+            [skew.describe() for skew in status.clock_skews],
             # What changes while blocks are decided would be news all the time.
             status.progress if status.progress is not None and status.progress.stalled else None,
         )

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from agentworld_client import conditions as reasons
 from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
 from agentworld_client.party import card_of
-from agentworld_client.status import height_to_have
+from agentworld_client.status import STOPPING, height_to_have
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass
@@ -46,6 +46,7 @@ from agentworld_operator.reconcile.transfer import Transfer, drive_transfer
 from agentworld_operator.reconcile.volumes import place_of
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, is_deleting, metadata_of, name_of
+from agentworld_operator.resources.status import milliseconds_of
 
 SOON_SECONDS = 1.0
 """After a step of our own that the nodes have to follow."""
@@ -166,6 +167,7 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
                 says = f"{facts.roll.replace} starts again as the World says now"
                 await tell(here, reasons.VALIDATOR_REPLACED, says)
     status = await report(here, facts)
+    here.due_ms += [milliseconds_of(wait["deadline"]) for wait in status.get("waits") or []]
     if acting and facts.reached < here.noted_height:
         here.due_ms.append(here.now_ms + 1)  # to note it, now that the status says so
     return Outcome(
@@ -313,6 +315,8 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
         {name_of(pod): pod_facts(name_of(pod), pod, template=template) for pod in applier.pods_of(kind)}
         for kind, template in _FOLLOWER_TEMPLATES.items()
     )
+    # A node hears of the deletion of its pod before our list of pods may show it.
+    stopping = [name for name, status in facts.statuses.items() if status.sync_reason == STOPPING]
     return dataclasses.replace(
         facts,
         followers=tuple(name for name, pod in sorted({**gateways, **observers}.items()) if pod.exists),
@@ -321,7 +325,9 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
         comparer=here.topology.members[0].node_id
         if here.topology.party and here.topology.members
         else writer_of(leases.get(objects.reconcile_lease(world.name)))[0],
-        restarting=[pod.name for pod in pods.values() if is_restarting(pod, now_ms=here.now_ms)],
+        restarting=[
+            pod.name for pod in pods.values() if pod.name in stopping or is_restarting(pod, now_ms=here.now_ms)
+        ],
         pods=pods,
         gateways=gateways,
         observers=observers,

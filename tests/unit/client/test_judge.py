@@ -33,6 +33,7 @@ REFUSED = Refusal(error=StateMismatch("is not what follows"), node="aurora-1")
 TOO_MANY = RefusedChange("TooManyLeaving", "no quorum is left", ("aurora-1",))
 PLAN = UpkeepPlan(make=(), switch=(), ended=(), publish=None, rotations={}, members=Done())
 IDLE = ProgressVerdict(state="Idle", message="idle: no actions wait")
+STARTING = ProgressVerdict(state="Starting", message="this node is starting")
 EMPTY = {"head": Head(), "sync_state": "lagging"}
 STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the writer lease", stalled=True)
 
@@ -63,10 +64,13 @@ def compared(state: str, *, by_now: str = "1" * 64) -> dict[str, Any]:
 # What happens, and the conditions that differ from those of a healthy world, each with its reason.
 SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
     "all is well": ({}, ""),
-    "one is suspended": ({"validators": [validator("aurora-3", suspend=True)], "silent": ["aurora-3"]}, ""),
+    "one is suspended": (
+        {"validators": [validator("aurora-3", suspend=True)], "silent": ["aurora-3"]},
+        "FaultTolerant NoFaultTolerated",
+    ),
     "one is silent": (
         {"silent": ["aurora-1"]},
-        "Degraded NodesNotReady Progressing Starting DirectoryConverged NodesPending",
+        "Degraded NodesNotReady Progressing Starting DirectoryConverged NodesPending FaultTolerant NoFaultTolerated",
     ),
     "one is to leave": (
         {"validators": [validator("aurora-3", drain=True)]},
@@ -77,21 +81,26 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
         {"silent": NAMES},
         (
             "Ready QuorumLost QuorumAvailable QuorumLost Progressing Starting"
-            " Moving NodesUnreachable DirectoryConverged NodesUnreachable"
+            " Degraded NodesNotReady Moving NodesUnreachable DirectoryConverged NodesUnreachable"
+            " RevocationsConverged NodesUnreachable AlertsDelivered NodesUnreachable FaultTolerant NodesUnreachable"
         ),
     ),
-    "one is behind": ({"said": {"aurora-1": {"sync_state": "lagging"}}}, "Degraded NodesNotReady Progressing Starting"),
+    "one is behind": (
+        {"said": {"aurora-1": {"sync_state": "lagging"}}},
+        "Degraded NodesNotReady Progressing Starting FaultTolerant NoFaultTolerated",
+    ),
     "all blocks are lost": (
         {"reached": 7, "said": dict.fromkeys(NAMES, EMPTY)},
-        "Ready BlocksLost QuorumAvailable BlocksLost Degraded BlocksLost Progressing Starting",
+        "Ready BlocksLost QuorumAvailable BlocksLost Degraded BlocksLost Progressing Starting FaultTolerant BlocksLost",
     ),
     "only older blocks are left": (
         {"reached": 7, "said": {name: {**EMPTY, "head": Head(height=5)} for name in NAMES}},
-        "Ready BlocksLost QuorumAvailable BlocksLost Degraded BlocksLost Progressing Starting",
+        "Ready BlocksLost QuorumAvailable BlocksLost Degraded BlocksLost Progressing Starting FaultTolerant BlocksLost",
     ),
     "a new world has no block yet": ({"said": {name: {"head": Head()} for name in NAMES}}, ""),
     "there is no genesis": ({"genesis_hash": ""}, "Ready Starting Initialized Starting Progressing Starting"),
     "no block comes": ({"said": {name: {"progress": STUCK} for name in NAMES}}, "Moving NoWriter"),
+    "all are starting": ({"said": {name: {"progress": STARTING} for name in NAMES}}, "Moving Starting"),
     "no gateway is ready": ({"serves_clients": False}, "Ready Starting"),
     "manifests are wrong": ({"spec": {"governance": {"keys": ["x"]}}}, "Ready InvalidSpec Degraded InvalidSpec"),
     "a key is lost": ({"lost_keys": {"MembershipKey x": InvalidField("is gone")}}, "Degraded InvalidKey"),
@@ -136,7 +145,10 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
     "it is paused": ({"spec": {"paused": True}}, "Paused Paused"),
     "it is hibernated": (
         {"spec": {"hibernated": True}, "silent": NAMES},
-        "Ready Hibernated QuorumAvailable Hibernated Moving Hibernated DirectoryConverged NodesUnreachable",
+        (
+            "Ready Hibernated QuorumAvailable Hibernated Moving Hibernated DirectoryConverged NodesUnreachable"
+            " RevocationsConverged Hibernated AlertsDelivered Hibernated FaultTolerant Hibernated"
+        ),
     ),
     "a field does nothing": ({"spec": {"genesis": {"parameters": {"a": 1}}}}, "FieldsEffective NotYetEffective"),
 }

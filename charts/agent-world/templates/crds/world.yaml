@@ -3889,6 +3889,32 @@ spec:
                       description: What it means and what to do, for people.
                       type: string
                       maxLength: 4096
+              waits:
+                description: The deadline of each wait that should end by itself.
+                type: array
+                maxItems: 16
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys: [id]
+                items:
+                  description: Something that the World waits for, and that should end by itself.
+                  type: object
+                  required: [id, condition, deadline]
+                  properties:
+                    id:
+                      description: Identifies the wait. It changes when the wait makes progress.
+                      type: string
+                      maxLength: 63
+                      minLength: 1
+                    condition:
+                      description: Type of the condition that waits.
+                      type: string
+                      maxLength: 64
+                      pattern: ^[A-Z][A-Za-z0-9]*$
+                    deadline:
+                      description: When Degraded reports the wait, with the reason ProgressDeadlineExceeded.
+                      type: string
+                      maxLength: 40
+                      format: date-time
               phase:
                 description: One word that sums up the conditions, for people.
                 type: string

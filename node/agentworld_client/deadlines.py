@@ -1,0 +1,137 @@
+"""Deadlines for the waits of a World that should end without anyone's help.
+
+A wait is identified by the message of its condition. When the message changes, the World has made progress and the
+deadline starts again, so a rollout of many validators may take longer than one deadline. A wait for a person, such as
+for signatures, has no deadline: its condition already says whose turn it is.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from agentworld_client import conditions as reasons
+from agentworld_client.clock import parse_time, timestamp
+from agentworld_client.conditions import FALSE, TRUE, Condition, listing, true
+from agentworld_client.judge import STALLED_MS, Situation
+from agentworld_core.dataclass import dataclass
+from agentworld_core.hashing import content_id
+from agentworld_core.membership.parties import parties
+from agentworld_core.membership.rotation import Wait, is_at_rest
+from agentworld_core.planning.roll import PARTY_TURN_MS
+
+MAX_WAITS = 16
+
+# The reasons that mean a wait, by type and status of the condition. Moving is a wait whenever it is False.
+_WAIT_REASONS = {
+    (reasons.INITIALIZED, FALSE): (reasons.STARTING,),
+    (reasons.READY, FALSE): (reasons.STARTING,),
+    (reasons.PROGRESSING, TRUE): (
+        reasons.STARTING,
+        reasons.JOINING,
+        reasons.LEAVING,
+        reasons.DIRECTORY_PENDING,
+        reasons.ROTATION,
+        reasons.ROLLING,
+        reasons.WRITER_TRANSFER,
+        reasons.UPGRADE_PENDING,
+    ),
+    (reasons.DIRECTORY_CONVERGED, FALSE): (reasons.NODES_PENDING,),
+    (reasons.REVOCATIONS_CONVERGED, FALSE): (
+        reasons.REVOCATION_PENDING,
+        reasons.REPLACED_FIRST,
+        reasons.NODES_PENDING,
+        reasons.REVOCATION_STALLED,
+        reasons.NODES_DIVERGED,
+    ),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Deadlines:
+    """``waits`` are the rows to store for the next pass. ``overdue`` holds a finding for Degraded, or is empty."""
+
+    waits: tuple[dict[str, str], ...]
+    overdue: tuple[Condition, ...]
+
+
+def check_deadlines(now: Situation, findings: Sequence[Condition], stored: Sequence[Mapping[str, Any]]) -> Deadlines:
+    """Give each wait among the findings a deadline, or keep its stored one, and report the waits that are past it."""
+    stored_ms = {row.get("id"): parse_time(str(row.get("deadline"))) for row in stored}
+    waits = {_identify(now, finding): finding for finding in _select_waits(now, findings)}
+    rows, overdue = [], []
+    for wait_id, finding in list(waits.items())[:MAX_WAITS]:
+        latest_ms = now.now_ms + _timeout_ms(now, finding)
+        # If the clock was set back, the stored deadline is too far away.
+        deadline_ms = min(stored_ms.get(wait_id) or latest_ms, latest_ms)
+        rows.append({"id": wait_id, "condition": finding.type, "deadline": timestamp(deadline_ms)})
+        if now.now_ms >= deadline_ms:
+            overdue.append(finding.message)
+    if not overdue:
+        return Deadlines(waits=tuple(rows), overdue=())
+    message = f"no progress for {STALLED_MS // 60_000} minutes: {'; '.join(dict.fromkeys(overdue))}"
+    if causes := [*_describe_nodes(now), *_describe_rotations(now)]:
+        message += f". Waiting for {listing(causes)}"
+    return Deadlines(waits=tuple(rows), overdue=(true(reasons.DEGRADED, reasons.PROGRESS_DEADLINE_EXCEEDED, message),))
+
+
+def _select_waits(now: Situation, findings: Sequence[Condition]) -> list[Condition]:
+    """Return the findings that need a deadline."""
+    spec = now.topology.world.spec
+    faults = {finding.reason for finding in findings if finding.type == reasons.DEGRADED}
+    quorum_reasons = {finding.reason for finding in findings if finding.type == reasons.QUORUM_AVAILABLE}
+    if spec.hibernated or quorum_reasons & {reasons.QUORUM_LOST, reasons.BLOCKS_LOST}:
+        return []  # everything waits, and the cause is reported already
+    waits = [finding for finding in findings if finding.reason in _WAIT_REASONS.get((finding.type, finding.status), ())]
+    if not now.genesis_hash:
+        return [wait for wait in waits if wait.type == reasons.INITIALIZED and not spec.paused]
+    stalls = [finding for finding in findings if (finding.type, finding.status) == (reasons.MOVING, FALSE)]
+    if spec.paused:
+        return stalls
+    if now.unsigned or any(finding.reason == reasons.NOT_ADMITTED for finding in findings):
+        # Changes of members and keys wait behind a document that people have yet to sign, which may take days.
+        unrelated = (reasons.ROLLING, reasons.WRITER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED)
+        waits = [wait for wait in waits if wait.type == reasons.READY or wait.reason in unrelated]
+    if reasons.NODES_NOT_READY in faults:
+        # These waits only repeat that a validator is away.
+        waits = [wait for wait in waits if wait.reason not in (reasons.STARTING, reasons.NODES_PENDING)]
+    return [*stalls, *waits]
+
+
+def _identify(now: Situation, wait: Condition) -> str:
+    """Return an id that stays the same for as long as a wait makes no progress."""
+    if wait.type == reasons.MOVING:
+        state = ""  # reason and message change from one failed round to the next
+    elif wait.reason == reasons.ROLLING:
+        state = " ".join([wait.message, *now.followers])  # the message does not count the replaced gateways
+    elif wait.type == reasons.REVOCATIONS_CONVERGED:
+        state = wait.message.partition(";")[0]  # the remedy grows when NodesPending becomes RevocationStalled
+    else:
+        state = wait.message
+    return content_id(f"{wait.type} {state}".encode())[:16]
+
+
+def _timeout_ms(now: Situation, wait: Condition) -> int:
+    if wait.reason == reasons.ROLLING and now.directory is not None:
+        return STALLED_MS + PARTY_TURN_MS * len(parties(now.directory))  # each party first waits for its turn
+    return STALLED_MS
+
+
+def _describe_nodes(now: Situation) -> Iterator[str]:
+    """Yield each node that should run and is not ready, with the reason."""
+    for name in now.listeners if now.genesis_hash else ():
+        status = now.statuses.get(name)
+        if status is None:
+            yield f"{name}: {now.explain_silence(name)}"
+        elif not status.in_sync:
+            # Without the number of blocks, which would change the condition on every pass.
+            reason = re.sub(r"^\d+ blocks behind", "still fetching blocks", status.sync_reason)
+            yield f"{name}: {reason or 'not in sync'}"
+
+
+def _describe_rotations(now: Situation) -> Iterator[str]:
+    rotations = now.membership.plan.rotations if now.membership.plan else {}
+    for name, rotation in rotations.items():
+        if isinstance(rotation.step, Wait) and not is_at_rest(rotation.step):
+            yield f"key {name}: {rotation.step.message(until='')}"

@@ -1,0 +1,238 @@
+"""The conditions of a World never show the unknown as healthy, and report a wait that has lasted too long."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
+from agentworld_core.consensus.status import ProgressVerdict
+from agentworld_core.world.state import RULES
+from agentworld_operator.reconcile.world import has_news
+from tests.unit.node.local.fakes import FakeProcess, OneMachine, declared, world
+from tests.unit.operator.harness import Harness, running
+
+FIVE_MINUTES_MS = 300_000
+HEALTHY = ("False", "AsExpected")
+OVERDUE = ("True", "ProgressDeadlineExceeded")
+NAMES = [f"aurora-{number}" for number in range(4)]
+OBSERVED = ("Moving", "DirectoryConverged", "RevocationsConverged", "AlertsDelivered", "FaultTolerant")
+STUCK = ProgressVerdict(state="NoProposal", message="waits for the proposal of aurora-0", stalled=True)
+
+
+def condition(harness: Harness, kind: str) -> tuple[str, str]:
+    return harness.condition("World", "aurora", kind)
+
+
+def message(harness: Harness, kind: str) -> str:
+    return harness.message("World", "aurora", kind)
+
+
+def edit_statuses(harness: Harness, edit: Callable[[NodeStatus], dict[str, Any]]) -> None:
+    """Change fields in the status of each node from now on."""
+    original = harness.nodes.status
+
+    async def status(address: str) -> dict[str, Any]:
+        reported = NodeStatus.from_json(await original(address))
+        return dataclasses.replace(reported, **edit(reported)).to_json()
+
+    harness.nodes.status = status  # type: ignore[method-assign]
+
+
+# Unknown is not healthy
+
+
+async def test_a_world_of_which_no_node_answers_is_degraded_and_otherwise_unknown() -> None:
+    harness = await running(4)
+    harness.nodes.unreachable = list(harness.nodes.nodes)
+    await harness.once()
+    assert condition(harness, "Degraded") == ("True", "NodesNotReady")
+    assert {condition(harness, kind) for kind in OBSERVED} == {("Unknown", "NodesUnreachable")}
+
+
+async def test_the_nodes_of_an_invalid_world_are_not_polled_and_so_are_unknown() -> None:
+    harness = await running(4)
+    harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
+    harness.nodes.unreachable = NAMES[:2]
+    await harness.settle()
+    assert condition(harness, "Degraded") == ("True", "InvalidSpec")
+    assert {condition(harness, kind) for kind in (*OBSERVED, "QuorumAvailable")} == {("Unknown", "InvalidSpec")}
+    harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 1}})
+    await harness.once()
+    assert condition(harness, "QuorumAvailable") == ("False", "QuorumLost")
+
+
+@pytest.mark.parametrize(("replicas", "expected"), [(4, "False"), pytest.param(7, "True", marks=pytest.mark.slow)])
+async def test_fault_tolerance_counts_the_validators_that_are_away(replicas: int, expected: str) -> None:
+    harness = await running(replicas)
+    harness.nodes.unreachable = ["aurora-1"]
+    await harness.once()
+    assert condition(harness, "FaultTolerant")[0] == expected
+
+
+async def test_a_revocation_that_a_paused_world_does_not_sign_has_not_converged() -> None:
+    harness = await running(4)
+    key_id = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
+    harness.apply("World", "aurora", paused=True)
+    harness.apply("MembershipKey", "aurora-1", revoked=[{"keyId": key_id}])
+    await harness.once()
+    assert condition(harness, "RevocationsConverged") == ("False", "RevocationPending")
+    assert "spec.paused" in message(harness, "RevocationsConverged")
+
+
+async def test_a_wrong_clock_is_reported_once() -> None:
+    harness = await running(4)
+    ahead_ms = {"aurora-2": 600_000}
+
+    def measure(status: NodeStatus) -> dict[str, Any]:
+        own_ms, others = ahead_ms.get(status.node_id, 0), [name for name in NAMES if name != status.node_id]
+        return {"members": tuple(MemberSeen(node_id=n, clock_offset_ms=ahead_ms.get(n, 0) - own_ms) for n in others)}
+
+    outcome = await harness.once()
+    edit_statuses(harness, measure)
+    assert await has_news(harness.context, outcome, blocks=False)
+    await harness.once()
+    assert condition(harness, "Degraded") == ("True", "ClocksDiffer")
+    expected = "the clock of aurora-2 is 10 minutes ahead of aurora-0, aurora-1, aurora-3; synchronize the clocks (NTP)"
+    assert message(harness, "Degraded") == expected
+
+
+# Deadlines
+
+
+def stall(harness: Harness) -> None:
+    harness.nodes.progress = dict.fromkeys(NAMES, STUCK)
+
+
+def add_validator_that_never_syncs(harness: Harness) -> None:
+    harness.nodes.slow_sync, harness.nodes.sync_reason = ["aurora-4"], "no peer has answered yet"
+    harness.apply("World", "aurora", validators={"replicas": 5})
+
+
+def silence_gateway(harness: Harness) -> None:
+    harness.nodes.unreachable = ["aurora-gateway-0"]
+
+
+def rotate_key_of_suspended_validator(harness: Harness) -> None:
+    harness.apply("Validator", "aurora-3", suspend=True)
+    harness.apply("MembershipKey", "aurora-3", generation=2)
+
+
+def upgrade_with_an_old_validator(harness: Harness) -> None:
+    edit_statuses(harness, lambda status: {"rules": RULES - 1} if status.node_id == "aurora-2" else {})
+    harness.apply("World", "aurora", governance={"rules": RULES})
+
+
+@pytest.mark.parametrize(
+    ("begin_wait", "cause"),
+    [
+        (stall, "waits for the proposal of aurora-0"),
+        (add_validator_that_never_syncs, "aurora-4: no peer has answered yet"),
+        (silence_gateway, "aurora-gateway-0: does not answer"),
+        pytest.param(rotate_key_of_suspended_validator, "aurora-3 must sign with the new key", marks=pytest.mark.slow),
+        (upgrade_with_an_old_validator, f"aurora-2 must first support protocol version {RULES}"),
+    ],
+)
+async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
+    begin_wait: Callable[[Harness], None], cause: str
+) -> None:
+    harness = await running(4)
+    begin_wait(harness)
+    await harness.settle()
+    harness.now_ms += 60_000  # a rotation goes on without the confirmation of a suspended validator
+    await harness.settle()
+    assert condition(harness, "Degraded") == HEALTHY
+    assert harness.outcome.again_seconds is not None, "nothing else wakes the operator at the deadline"
+    harness.restart()
+    harness.now_ms += FIVE_MINUTES_MS
+    await harness.once()
+    assert (condition(harness, "Degraded"), harness.world["phase"]) == (OVERDUE, "Degraded")
+    assert cause in message(harness, "Degraded")
+    await harness.settle()
+    assert len(harness.events("ProgressDeadlineExceeded")) == 1
+
+
+@pytest.mark.slow
+async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
+    harness = await running(4)
+    harness.apply("World", "aurora", mempool={"maxActions": 5000})
+    began_ms = harness.now_ms
+    while condition(harness, "Progressing") != HEALTHY or harness.now_ms == began_ms:
+        await harness.once()
+        assert condition(harness, "Degraded") == HEALTHY
+        harness.now_ms += 45_000
+    assert harness.now_ms - began_ms > FIVE_MINUTES_MS
+
+
+async def test_on_one_machine_an_overdue_wait_is_a_note_until_it_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FakeProcess, "is_young", False)
+    machine = OneMachine(tmp_path, declared(world(4)))
+    await machine.settle()
+    machine.chain.behind.add("aurora-4")
+    machine.edit(world(5))
+    await machine.passes(3)
+    await asyncio.sleep(FIVE_MINUTES_MS / 1000 + 1)
+    state = await machine.once()
+    assert [note for note in state.notes if note.startswith("ProgressDeadlineExceeded") and "aurora-4" in note]
+    machine.chain.behind.clear()
+    state = await machine.settle()
+    assert (state.notes, state.waits) == ((), ())
+
+
+# Reasons that say what happens
+
+
+async def test_a_protocol_upgrade_that_waits_is_not_a_refused_removal() -> None:
+    harness = await running(4)
+    upgrade_with_an_old_validator(harness)
+    await harness.once()
+    assert (condition(harness, "Progressing"), condition(harness, "Degraded")) == (("True", "UpgradePending"), HEALTHY)
+
+
+async def test_a_refused_weight_is_not_a_refused_removal() -> None:
+    harness = await running(4)
+    harness.nodes.unreachable = ["aurora-1"]
+    harness.apply("Validator", "aurora-1", weight=5)
+    await harness.settle()
+    assert condition(harness, "Degraded") == ("True", "ChangeRefused")
+
+
+# A planned restart is not a fault
+
+
+@pytest.mark.slow
+async def test_a_pod_that_is_created_after_the_pass_began_is_restarting() -> None:
+    """The API server stamps the pod later than the operator has read its clock."""
+    harness = await running(4)
+    harness.context = dataclasses.replace(harness.context, now_ms=lambda: harness.now_ms - 1500)
+    harness.apply("World", "aurora", mempool={"maxActions": 5000})
+    for _ in range(20):
+        await harness.once()
+        assert condition(harness, "Degraded") == HEALTHY
+    assert condition(harness, "Progressing") == HEALTHY
+
+
+async def test_a_node_that_stops_before_the_list_of_pods_shows_it_is_restarting() -> None:
+    harness = await running(4)
+    stopping = {"sync_state": "lagging", "sync_reason": "stopping"}
+    edit_statuses(harness, lambda status: stopping if status.node_id == "aurora-0" else {})
+    await harness.once()
+    assert condition(harness, "Degraded") == HEALTHY
+
+
+@pytest.mark.slow
+async def test_validators_that_lack_their_quorum_during_a_restart_are_no_fault() -> None:
+    harness = await running(3)
+    waiting = {"sync_state": "lagging", "sync_reason": NOT_COMPARED}
+    edit_statuses(harness, lambda _status: waiting if set(NAMES[:3]) - set(harness.nodes.nodes) else {})
+    harness.kube.remove("Pod", "aurora-1")
+    harness.nodes.step()
+    await harness.once()
+    assert (condition(harness, "QuorumAvailable"), condition(harness, "Degraded")) == (("False", "Restarting"), HEALTHY)
