@@ -14,6 +14,7 @@ from typing import Annotated, Any, cast
 import typer
 import yaml
 
+from agentworld_client import clock_skew
 from agentworld_client.clock import unix_ms
 from agentworld_client.files import write_whole
 from agentworld_client.gateway import GatewayClient
@@ -220,6 +221,8 @@ def join(
                 draft = await met.ask(invited)
                 votes = await met.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
                 _explain(draft, votes)
+                for skew in await met.compare_clocks(cast("Genesis", draft.document).directory):
+                    _say(f"warning: {skew}; {clock_skew.REMEDY}")
                 is_founder = _is_founder(party, draft)
                 if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
                     raise typer.Exit(FAILED)

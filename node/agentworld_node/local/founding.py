@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import cast
 
+from agentworld_client.clock_skew import find_skews
 from agentworld_client.signatures import governance_signers
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
@@ -20,7 +21,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import Invitation
 from agentworld_core.membership.drafts import Draft, bare, read_draft
 from agentworld_core.membership.early_votes import EarlyVotes, verify_early_votes
-from agentworld_core.messages import Blocks, Genesis, GetBlocks
+from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_founded_together
 from agentworld_node.consensus.board import FOUNDING
@@ -29,6 +30,7 @@ from agentworld_node.local.home import WorldFolder
 from agentworld_node.network.port import MIB, Network, Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.blocks import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
+from agentworld_node.sync.clocks import measure_offset, serve_time
 
 MAX_DRAFT_BYTES = 4 * MIB
 """A genesis travels in one request."""
@@ -46,6 +48,7 @@ class Meeting:
         self._network = network
         self._home = home
         self._signers = governance_signers(home, topology)
+        serve_time(network)
 
     async def collect(self, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
         """Returns a genesis once enough founders have signed it, by ``agentworld join`` or in ``unsigned``."""
@@ -125,6 +128,15 @@ class Meeting:
             if (votes := verify_early_votes(genesis, bundles)).blocks:
                 return votes
         return EarlyVotes()
+
+    async def compare_clocks(self, directory: Directory) -> list[str]:
+        """Return a sentence for each wrong clock among this machine and the connected members."""
+        members = [member for member in directory.members if member.peer_id in self._network.connected()]
+        measured = await asyncio.gather(*(measure_offset(self._network, member.peer_id) for member in members))
+        offsets = {one.member_id: offset for one, offset in zip(members, measured, strict=True) if offset is not None}
+        own = "this machine"
+        skews = find_skews(own, offsets)
+        return [skew.describe("this machine's clock" if skew.node_id == own else "") for skew in skews]
 
     async def agree(self, invitation: Invitation, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
         """Returns the genesis once it is complete; a founder signs it meanwhile, as often as that takes."""
