@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,10 +16,12 @@ from typing import Self
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_node.ledger.blocks import GENESIS
-from agentworld_node.ledger.taking_over import fill, has_gap, rescue, take_over, take_votes
-from agentworld_node.storage.errors import VotesMissing, WorldFileDamaged, typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, File, FileSystem, free_name, make_folders, take_lock
-from agentworld_node.storage.former import guard, is_former, lift_guard
+from agentworld_node.ledger.rebuild import IN_USE, VOTED, open_world_file, set_aside
+from agentworld_node.ledger.taking_over import fill, take_over, take_votes
+from agentworld_node.storage.errors import VotesMissing, typed_errors
+from agentworld_node.storage.files import LOCAL_FILES, File, FileSystem, make_folders, take_lock
+from agentworld_node.storage.former import check_readable, guard, is_former, lift_guard
+from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import VotesFile, check_log
 from agentworld_node.storage.world_file import WORLD, WorldFile
 
@@ -28,8 +29,6 @@ log = logging.getLogger(__name__)
 
 VOTES, POOL, STATES, LOCK = "votes.sqlite", "pool.cbor", "states", "log/lock"
 """The names in a data folder, beside that of the world file."""
-VOTED, IN_USE = "voted", "in_use"
-"""Facts: that there is a file of votes, and where a node runs on it."""
 
 
 @dataclass(eq=False)
@@ -51,6 +50,7 @@ class DataFolder:
         examine: bool = False,
         new_votes: bool = False,
         files: FileSystem = LOCAL_FILES,
+        progress: StartupProgress | None = None,
     ) -> Self:
         """Opens or creates the folder, and brings one of an earlier release into the form of this one.
 
@@ -59,6 +59,7 @@ class DataFolder:
         Raises FolderLocked when another process has it, InvalidField when it holds a world with another genesis,
         VotesMissing when it is not known what the node has signed, and what opening a file raises.
         """
+        progress = progress or StartupProgress()
         with typed_errors("opening the data folder", path):
             make_folders(files, (path / LOCK).parent)
             lock = take_lock(files.lock, path / LOCK, what="uses this data folder")
@@ -66,17 +67,19 @@ class DataFolder:
             opened.callback(lock.close)
             place = files.identity(path / LOCK)
             if is_former(path):
+                check_readable(path)
                 lift_guard(path, files=files)
-            world = opened.enter_context(_open_world(path / WORLD, place, examine=examine, files=files))
+            world = open_world_file(path / WORLD, place, examine=examine, files=files, progress=progress)
+            opened.enter_context(world)
             if new_votes:
-                _set_aside(path / VOTES, files=files)
+                set_aside(path / VOTES, files=files)
             else:
                 if world.fact(VOTED):
                     _check_there(path / VOTES)
                 check_log(path / VOTES)
             votes = opened.enter_context(VotesFile(path / VOTES, files=files))
             if is_former(path):
-                take_over(path, world, votes, new_votes=new_votes)
+                take_over(path, world, votes, new_votes=new_votes, progress=progress)
             found = world.fact(GENESIS)
             if genesis_hash is not None and found not in (None, genesis_hash):
                 raise other_world(path, found, genesis_hash)
@@ -184,48 +187,3 @@ def _check_there(path: Path) -> None:
     """Raises VotesMissing for a file that is gone or empty: SQLite would take it for a new one."""
     if not path.exists() or not path.stat().st_size:
         raise VotesMissing(path)
-
-
-def _set_aside(path: Path, *, files: FileSystem) -> Path:
-    """Keeps an SQLite file under another name, which is returned."""
-    kept = free_name(files, path, "damaged")
-    with typed_errors("setting a damaged file aside", path):
-        for suffix in ("-wal", "-shm", ""):
-            with contextlib.suppress(FileNotFoundError):
-                os.replace(path.with_name(path.name + suffix), kept.with_name(kept.name + suffix))
-    return kept
-
-
-def _open_world(path: Path, place: str, *, examine: bool, files: FileSystem) -> WorldFile:
-    """Opens the world file; what is whole of a damaged one goes into a new one, and the old one is kept beside it."""
-    unfinished, rescued = (path.with_name(f"{path.name}.{end}") for end in ("new", "rescued"))
-    if not rescued.exists():
-        try:
-            world = WorldFile(path, files=files)
-            try:
-                is_suspect = world.fact(IN_USE) not in (None, "", place) or unfinished.exists()
-                if is_suspect:
-                    log.info("%s is read as a whole: it is a copy of one in use, or damaged", path)
-                if is_suspect or examine:
-                    world.examine()
-                if is_suspect and has_gap(world):
-                    raise WorldFileDamaged("rows of blocks are gone", file=path)
-            except BaseException:
-                world.close()
-                raise
-            return world
-        except WorldFileDamaged as error:
-            log.error("%s; what can be read of it goes into a new one", error)  # noqa: TRY400
-            for rest in path.parent.glob(f"{unfinished.name}*"):
-                rest.unlink()
-            with WorldFile(unfinished, files=files) as world:
-                rescue(path, world)
-                world.note(**{VOTED: "yes"})  # should that be among what is lost
-                world.checkpoint()  # closing it would not say that there is no room for that
-            os.replace(unfinished, rescued)
-    # From here on the new one counts, also when this is killed.
-    log.warning("the damaged world file is kept as %s", _set_aside(path, files=files))
-    with typed_errors("replacing the damaged world file", path):
-        os.replace(rescued, path)
-        files.sync_folder(path.parent)
-    return WorldFile(path, files=files)

@@ -8,6 +8,7 @@ of its file, by which the next one is found behind damage.
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import shutil
 import sqlite3
@@ -20,8 +21,11 @@ from typing import Any, BinaryIO, NamedTuple
 from zlib import crc32
 
 from agentworld_core.hashing import content_id
+from agentworld_node.storage.errors import StorageFailed, typed_errors
 from agentworld_node.storage.files import FileSystem, make_folders, put_durably
 from agentworld_node.storage.world_file import WORLD
+
+log = logging.getLogger(__name__)
 
 VOTE, COMMIT, PROPOSAL, REVOCATION, SNAPSHOT, VOTE_LOG, LOG_START, HISTORY, EVIDENCE = 1, 2, 3, 4, 5, 6, 7, 8, 70
 """Kinds of log records: StoredVote, BlockBundle, ProposalBody, Revocation, SnapshotMark, empty, LogStart, BlockBundle,
@@ -31,6 +35,19 @@ LOG, VOTES, BLOBS, INDEX, PINS = "log", "votes", "blobs", "index.sqlite", "pins.
 """What takes the place of all these but the votes."""
 GUARD = f"{LOG}/{1:020d}.wal"
 _GUARD_MAGIC = b"AWWAL\x00\x00\x02"
+
+_PACKS = f"{BLOBS}/packs"
+_LOOSE_BLOBS = "[0-9a-f][0-9a-f]"
+# The names that format 1 uses. An administrator may keep other files among them, such as index.sqlite.bak.
+_OWN_FILES = (
+    *(f"{name}/{'[0-9]' * 20}.*" for name in (LOG, VOTES)),
+    f"{VOTES}/lock",
+    f"{_PACKS}/{'[0-9]' * 10}.*",
+    f"{_PACKS}/lock",
+    *(f"{BLOBS}/{name}" for name in (_LOOSE_BLOBS, "tmp", "quarantine")),
+    *(f"{name}{suffix}" for name in (INDEX, PINS) for suffix in ("", "-wal", "-shm", "-journal", ".damaged")),
+)
+_OWN_DIRECTORIES = (_PACKS, BLOBS, VOTES)
 
 _CRC, _MARK = 4, 8  # bytes
 _LOG_HEADER, _PACK_HEADER = Struct("<I8s8sQ32s"), Struct("<I8s8s")  # CRC, magic, mark, and the record before
@@ -63,7 +80,40 @@ def is_former(folder: Path) -> bool:
     """True when there are files of format 1 that hold something which the world file does not."""
     if _is_guarded(folder) and (folder / WORLD).exists():
         return False
-    return bool(segments(folder, LOG)) or any((folder / name).exists() for name in (VOTES, BLOBS, INDEX, PINS))
+    # An empty directory, such as a mount point, may be left over from a migration.
+    has_records = bool(segments(folder, LOG) or segments(folder, VOTES) or blob_places(folder))
+    return has_records or any((folder / name).exists() for name in (INDEX, PINS))
+
+
+def check_readable(folder: Path) -> None:
+    """Raise StorageFailed if a part of a directory of format 1 is there but cannot be reached.
+
+    The migration would otherwise take that part for empty, and then delete the rest.
+    """
+    for path in (folder / name for name in (LOG, INDEX, PINS, *_OWN_DIRECTORIES)):
+        with typed_errors("reading the data directory of format 1", path):
+            if path.is_symlink() and not path.exists():
+                raise StorageFailed(
+                    f"{path.name} is a link to {path.readlink()}, which does not exist",
+                    field="path",
+                    value=path,
+                    remedy="mount that disk and start the node again, or delete the link if its data is lost",
+                )
+            if path.is_dir():
+                os.listdir(path)
+
+
+def migration_notice(folder: Path) -> str:
+    """Return the consequences of migrating a data directory of format 1, which the user should know beforehand."""
+    notice = f"{folder} will be migrated to data format 2. This cannot be undone: earlier releases then refuse it"
+    device = folder.stat().st_dev
+    if any(place.stat().st_dev != device for place in blob_places(folder) if place.exists()):
+        free_mib = shutil.disk_usage(folder).free // 2**20
+        notice += (
+            f". Its blobs are on another disk ({(folder / BLOBS).resolve()}) and will move into {WORLD} on this one,"
+            f" which has {free_mib} MiB free"
+        )
+    return notice
 
 
 def guard(folder: Path, *, files: FileSystem) -> None:
@@ -76,18 +126,31 @@ def guard(folder: Path, *, files: FileSystem) -> None:
         header = _LOG_HEADER.pack(0, _GUARD_MAGIC, bytes(_MARK), 0, bytes(32))[_CRC:]
         make_folders(files, path.parent)
         put_durably(files, path, crc32(header).to_bytes(_CRC, "little") + header, temporary=path.with_suffix(".new"))
-    for pattern in (VOTES, BLOBS, f"{INDEX}*", f"{PINS}*", f"{LOG}/*.*"):
+    for pattern in _OWN_FILES:
         for old in folder.glob(pattern):
             if old != path:
-                remove(old)
+                try_remove(old)
+    for name in _OWN_DIRECTORIES:
+        if os.path.lexists(folder / name):
+            try_remove(folder / name, recursive=False)
 
 
-def remove(path: Path) -> None:
-    """Removes a file, or a folder with all that is in it."""
-    if path.is_dir():
-        shutil.rmtree(path)
-    else:
-        path.unlink()
+def try_remove(path: Path, *, recursive: bool = True) -> bool:
+    """Delete a migrated file, link or directory, and return whether that has worked.
+
+    A failure is only a warning, because the node no longer needs the data. A mount point can never be deleted.
+    """
+    try:
+        if path.is_symlink() or not path.is_dir():
+            path.unlink()
+        elif recursive:
+            shutil.rmtree(path)
+        else:
+            path.rmdir()
+    except OSError as error:
+        log.warning("cannot delete %s: %s. It is left over from data format 1", path, error.strerror)
+        return False
+    return True
 
 
 def lift_guard(folder: Path, *, files: FileSystem) -> None:
@@ -113,13 +176,18 @@ def segments(folder: Path, name: str) -> list[Path]:
 def log_records(folder: Path, name: str) -> Iterator[Record]:
     """Yields the whole records of a log in order."""
     for path in segments(folder, name):
-        for (_, _, _, sequence, synced, kind, _), payload in _records(path, _LOG_HEADER, _LOG_RECORD):
-            yield Record(sequence, synced, kind, payload)
+        yield from segment_records(path)
+
+
+def segment_records(path: Path) -> Iterator[Record]:
+    """Yield the intact records of one file of a log, in order."""
+    for (_, _, _, sequence, synced, kind, _), payload in _records(path, _LOG_HEADER, _LOG_RECORD):
+        yield Record(sequence, synced, kind, payload)
 
 
 def blob_places(folder: Path) -> list[Path]:
     """Returns the packs, and the folders of blobs that are files; what a later one says of a blob holds."""
-    packs, loose = (folder / BLOBS / "packs").glob("*.pack"), (folder / BLOBS).glob("[0-9a-f][0-9a-f]")
+    packs, loose = (folder / _PACKS).glob("*.pack"), (folder / BLOBS).glob(_LOOSE_BLOBS)
     return [*sorted(packs), *sorted(loose)]
 
 
@@ -148,8 +216,8 @@ def rows(path: Path, query: str, *values: object) -> Iterator[Any]:
 
     In the query, ``key`` turns the text of a hash into its bytes.
     """
-    log, journal = (path.with_name(path.name + suffix) for suffix in ("-wal", "-journal"))
-    has_log = log.exists() and log.stat().st_size > 0
+    wal, journal = (path.with_name(path.name + suffix) for suffix in ("-wal", "-journal"))
+    has_log = wal.exists() and wal.stat().st_size > 0
     # Without locks SQLite keeps in memory what it else writes beside the file.
     how = "mode=ro&vfs=unix-none" if has_log else "mode=ro&immutable=1"
     with ExitStack() as opened:

@@ -47,24 +47,31 @@ class SqliteFile(ABC):
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
         """Opens the file, through a ``uri`` and with other settings where it is only read."""
         self._path = path
+        self._uri = uri or path.absolute().as_uri()
         self._files = files
         self._lock = threading.RLock()
         self._is_patient = self._was_patient = True
         with self._typed():
-            self._connection = sqlite3.connect(
-                uri or path.absolute().as_uri(),
-                uri=True,
-                timeout=self.patience_seconds,
-                isolation_level=None,
-                check_same_thread=False,
-            )
+            self._connection = self._connect(timeout_seconds=self.patience_seconds, settings=settings or self.settings)
             try:
-                for setting in (*(settings or self.settings), f"synchronous={files.synchronous}", *_ALWAYS):
-                    self._connection.execute(f"PRAGMA {setting}")
                 self._prepare()
             except BaseException:
                 self._connection.close()
                 raise
+
+    def _connect(self, *, timeout_seconds: float, settings: Sequence[str] = ()) -> sqlite3.Connection:
+        """Open a connection. All connections to a file need the same durability: any of them may run a checkpoint."""
+        connection = sqlite3.connect(
+            self._uri, uri=True, timeout=self.patience_seconds, isolation_level=None, check_same_thread=False
+        )
+        try:
+            for setting in (*settings, f"synchronous={self._files.synchronous}", *_ALWAYS):
+                connection.execute(f"PRAGMA {setting}")
+            connection.execute(f"PRAGMA busy_timeout={1000 * timeout_seconds:.0f}")
+        except BaseException:
+            connection.close()
+            raise
+        return connection
 
     @classmethod
     def reading(cls, path: Path, *, alone: bool = False) -> Self:

@@ -14,6 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -96,12 +97,12 @@ _TABLES = (
     "CREATE INDEX pinned_by ON pinned (pin)",
 )
 # Places that one of the tables of blobs has otherwise than another one.
-_AT_ODDS = """
-SELECT place FROM (SELECT place, count(*) FROM blobs GROUP BY place EXCEPT SELECT place, blobs FROM shares)
-UNION ALL SELECT place FROM shares WHERE place NOT IN (SELECT place FROM blobs)
-UNION ALL SELECT place FROM shares WHERE place NOT IN (SELECT place FROM content)
-UNION ALL SELECT place FROM content WHERE place NOT IN (SELECT place FROM shares) LIMIT 1
-"""
+_AT_ODDS = (
+    "SELECT place FROM (SELECT place, count(*) FROM blobs GROUP BY place EXCEPT SELECT place, blobs FROM shares)",
+    "SELECT place FROM shares WHERE place NOT IN (SELECT place FROM blobs)",
+    "SELECT place FROM shares WHERE place NOT IN (SELECT place FROM content)",
+    "SELECT place FROM content WHERE place NOT IN (SELECT place FROM shares)",
+)
 _DELETE_BLOB = "DELETE FROM blobs WHERE hash = ? AND NOT EXISTS (SELECT 1 FROM pinned WHERE hash = blobs.hash)"
 # The first execution of an action counts, in whatever order the blocks are stored.
 # An action can be in several blocks, and its first receipt counts. The exception is a later success: a refused
@@ -196,18 +197,19 @@ class WorldFile(SqliteFile):
         """Called, in any thread, when a part of the file turns out to be unreadable."""
         self.unsettled_bytes = 0
         """About how much was written since the last checkpoint."""
+        self._checkpointing = threading.Lock()  # taken before the lock of the connection
+        self._checkpointed_version = 0  # the data version at the end of the last checkpoint
+        self._is_checkpoint_complete = False
         super().__init__(path, uri=uri, settings=settings, files=files)
         if not uri:
-            if not self._rows("SELECT 1 FROM sqlite_schema WHERE name = 'agents'"):  # the first files of this format
+            if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'agents'"):  # the first files of this format
                 with self.transaction() as connection:
                     for statement in _NOTES:
                         connection.execute(statement)
             # So that nobody who reads waits for the disk while somebody else writes.
-            self._reader = self._connected()
-
-    def _connected(self) -> sqlite3.Connection:
-        uri = self._path.absolute().as_uri()
-        return sqlite3.connect(uri, uri=True, timeout=0, isolation_level=None, check_same_thread=False)
+            with self._typed():
+                self._reader = self._connect(timeout_seconds=0)
+            self._checkpointed_version = self._data_version()
 
     def _prepare(self) -> None:
         version = self._create_or_check(_TABLES, application_id=_APPLICATION_ID, version=FORMAT)
@@ -221,10 +223,21 @@ class WorldFile(SqliteFile):
 
     def examine(self) -> None:
         """Reads the whole file and raises WorldFileDamaged for damage anywhere in it."""
-        with self._using() as connection:
+        for check in self.integrity_checks():
+            check()
+
+    def integrity_checks(self) -> list[Callable[[], None]]:
+        """Return the steps of ``examine``, so that a caller can report and resume them."""
+        return [self._check_structure, *(partial(self._check_places, query) for query in _AT_ODDS)]
+
+    def _check_structure(self) -> None:
+        with self._using():
             self._check_whole()
-            if found := connection.execute(_AT_ODDS).fetchone():
-                raise self._damaged(f"its tables do not agree on the blobs at place {found[0]}")
+
+    def _check_places(self, query: str) -> None:
+        with self._using() as connection:
+            if row := connection.execute(f"{query} LIMIT 1").fetchone():
+                raise self._damaged(f"its tables do not agree on the blobs at place {row[0]}")
 
     def _damaged(self, reason: str) -> WorldFileDamaged:
         self.is_damaged, error = True, WorldFileDamaged(reason, file=self._path)
@@ -291,14 +304,27 @@ class WorldFile(SqliteFile):
         self.unsettled_bytes = 0
         if self._reader is None:  # a temporary file has no log
             return
-        with self._typed(), contextlib.closing(self._connected()) as connection:
-            connection.execute(f"PRAGMA synchronous={self._files.synchronous}")
-            connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-            # Only when nothing is left and nobody is in it does the log begin anew, in the same room: so a full disk
-            # still lets blobs be removed. This part is short, and who writes waits, or it would hardly ever be done.
-            connection.execute(f"PRAGMA busy_timeout={_READ_MS}")
-            with self._lock:
-                connection.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()
+        # SQLite up to 3.51.2 can lose commits if a checkpoint starts on a log that is fully checkpointed already while
+        # another connection commits (the "WAL-reset bug"). Checkpoints therefore never overlap, and one runs beside
+        # the writer only if the log has new pages.
+        with self._checkpointing, self._typed():
+            has_new_pages = self._data_version() != self._checkpointed_version
+            if self._is_checkpoint_complete and not has_new_pages:
+                return
+            with contextlib.closing(self._connect(timeout_seconds=_READ_MS / 1000)) as connection:
+                if has_new_pages:
+                    self._checkpointed_version, self._is_checkpoint_complete = self._data_version(), False
+                    connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+                # Only when nothing is left and nobody is in it does the log begin anew, in the same room: so a full
+                # disk still lets blobs be removed. This part is short, and writers wait, or it would hardly ever end.
+                with self._lock:
+                    self._checkpointed_version = self._data_version()
+                    is_blocked, _, _ = connection.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()
+                    self._is_checkpoint_complete = not is_blocked
+
+    def _data_version(self) -> int:
+        """Return a number that changes with every commit that writes a page, in this process or in another."""
+        return int(self._rows("PRAGMA data_version")[0][0])
 
     @property
     def used_bytes(self) -> int:
@@ -337,10 +363,11 @@ class WorldFile(SqliteFile):
         firsts, lasts = (self._rows(query.format(beside)) for beside in "-+")
         return [(first, last) for (first,), (last,) in zip(firsts, lasts, strict=True)]
 
-    def forget_incomplete(self) -> None:
-        """Forgets the blocks of which the block itself, its batch or its certificate is not stored."""
+    def forget_incomplete(self, first: int, last: int) -> None:
+        """Delete the rows of blocks in a range of heights whose block, batch or certificate is not stored."""
         for part in ("hash", "batch", "certificate"):
-            self._write(f"DELETE FROM blocks WHERE {part} NOT IN (SELECT hash FROM blobs)", [()])  # noqa: S608
+            is_missing = f"{part} NOT IN (SELECT hash FROM blobs)"  # noqa: S608
+            self._write(f"DELETE FROM blocks WHERE height BETWEEN ? AND ? AND {is_missing}", [(first, last)])  # noqa: S608
 
     def forget_above(self, height: int) -> None:
         """Forgets all blocks and snapshots above a height."""

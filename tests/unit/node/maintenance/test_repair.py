@@ -12,7 +12,7 @@ from aiohttp import web
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.cli.auditing import open_source
-from agentworld_node.ledger import data_folder
+from agentworld_node.ledger import rebuild
 from agentworld_node.ledger.data_folder import DataFolder
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.recovery import Recovery
@@ -107,21 +107,21 @@ async def test_rows_are_written_again(folder: Path, chain: Chain, statement: str
     assert_as_before(report, folder, before, chain)
 
 
-@pytest.mark.parametrize("killed_in", [None, "rescue", "_set_aside"])
+@pytest.mark.parametrize("killed_in", [None, "rescue", "set_aside"])
 async def test_a_damaged_page_costs_nothing_that_a_replica_has(
     folder: Path, chain: Chain, made_folder: Path, killed_in: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = contents(folder)
     flip_page(folder / "world.sqlite")
     if killed_in is not None:
-        done = getattr(data_folder, killed_in)
+        done = getattr(rebuild, killed_in)
 
         def killed(*arguments, **options):
             done(*arguments, **options)
             raise KeyboardInterrupt
 
         with monkeypatch.context() as patch:
-            patch.setattr(data_folder, killed_in, killed)
+            patch.setattr(rebuild, killed_in, killed)
             with pytest.raises(KeyboardInterrupt):
                 DataFolder.open(folder, examine=True)
         DataFolder.open(folder).close()

@@ -1,0 +1,158 @@
+"""Open the world file at startup: check it if it may be damaged, and rebuild it if it is.
+
+Both take time in proportion to the history, so both report their progress and resume after a kill.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+from functools import partial
+from pathlib import Path
+
+from agentworld_node.ledger.resume_point import ResumePoint
+from agentworld_node.ledger.taking_over import has_gap, rescue
+from agentworld_node.storage.errors import WorldFileDamaged, typed_errors
+from agentworld_node.storage.files import FileSystem, free_name
+from agentworld_node.storage.startup_progress import StartupProgress
+from agentworld_node.storage.world_file import WORLD, WorldFile
+
+log = logging.getLogger(__name__)
+
+VOTED, IN_USE = "voted", "in_use"
+"""Facts: that there is a file of votes, and where a node runs on it."""
+
+# Suffixes of the world file's name: the new file during a rebuild, the same file once it is complete, and the number
+# of finished steps of an integrity check.
+_UNFINISHED, _COMPLETE, _CHECKED = ".new", ".rescued", ".checked"
+_SQLITE_SUFFIXES = ("-wal", "-shm", "")
+
+
+def open_world_file(
+    path: Path, place: str, *, examine: bool, files: FileSystem, progress: StartupProgress
+) -> WorldFile:
+    """Open the world file. If it is damaged, copy its readable parts into a new one, and keep the old one beside it.
+
+    ``place`` identifies this copy of the data directory. With ``examine``, the file is always checked.
+    """
+    complete = _with_suffix(path, _COMPLETE)
+    if not complete.exists():
+        if _can_resume_rebuild(path, files=files):
+            log.warning("resuming the rebuild of %s", path)
+        else:
+            _delete_unfinished(path)
+            try:
+                return _open_and_check(path, place, examine=examine, files=files, progress=progress)
+            except WorldFileDamaged as error:
+                log.error("%s: %s; rebuilding it from its readable parts", path, error.message)  # noqa: TRY400
+        _rebuild(path, files=files, progress=progress)
+    target = _follow_link(path)
+    # From here on the new file is the valid one, even if the process is killed.
+    log.warning("the damaged world file is kept as %s", set_aside(target, files=files))
+    with typed_errors("replacing the damaged world file", path):
+        _with_suffix(path, _CHECKED).unlink(missing_ok=True)
+        os.replace(complete, target)
+        files.sync_folder(target.parent)
+    return WorldFile(path, files=files)
+
+
+def set_aside(path: Path, *, files: FileSystem) -> Path:
+    """Rename a damaged SQLite file, and return its new path."""
+    new_path = free_name(files, _follow_link(path), "damaged")
+    with typed_errors("setting a damaged file aside", path):
+        for suffix in _SQLITE_SUFFIXES:
+            with contextlib.suppress(FileNotFoundError):
+                os.replace(_with_suffix(path, suffix), _with_suffix(new_path, suffix))
+    return new_path
+
+
+def _follow_link(path: Path) -> Path:
+    """Return the real place of a file. One that was moved to a larger disk has to be rebuilt on that disk."""
+    return path.resolve() if path.is_symlink() else path
+
+
+def _with_suffix(path: Path, suffix: str) -> Path:
+    target = _follow_link(path)
+    return target.with_name(target.name + suffix)
+
+
+def _open_and_check(
+    path: Path, place: str, *, examine: bool, files: FileSystem, progress: StartupProgress
+) -> WorldFile:
+    world = WorldFile(path, files=files)
+    try:
+        is_suspect = world.fact(IN_USE) not in (None, "", place)
+        if is_suspect:
+            log.info("checking all of %s, because it is damaged or was copied while a node used it", path)
+        if is_suspect or examine or _with_suffix(path, _CHECKED).exists():
+            _check(world, path, is_suspect=is_suspect, files=files, progress=progress)
+    except BaseException:
+        world.close()
+        raise
+    return world
+
+
+def _check(world: WorldFile, path: Path, *, is_suspect: bool, files: FileSystem, progress: StartupProgress) -> None:
+    """Run the steps of the integrity check that an earlier start has not finished. Raise WorldFileDamaged."""
+    steps = world.integrity_checks()
+    if is_suspect:
+        steps.append(partial(_check_no_gap, world, path))
+    # The position has a file of its own, because writing to a damaged database could destroy more of it.
+    position_file = _with_suffix(path, _CHECKED)
+    with typed_errors("checking the world file", path):
+        identity = files.identity(path)
+        saved = position_file.read_text(errors="replace") if position_file.exists() else ""
+        saved_identity, _, count = saved.rpartition(" ")
+        finished = int(count) if saved_identity == identity and count.isdecimal() else 0
+        for number, step in enumerate(steps[finished:], finished + 1):
+            progress.report(f"checking the integrity of {WORLD}: step {number} of {len(steps)}")
+            step()
+            try:
+                position_file.write_text(f"{identity} {number}")
+            except OSError as error:
+                log.warning("the check cannot resume after a restart: %s: %s", position_file, error.strerror)
+        position_file.unlink(missing_ok=True)
+
+
+def _check_no_gap(world: WorldFile, path: Path) -> None:
+    if has_gap(world):
+        raise WorldFileDamaged("rows of blocks are gone", file=path)
+
+
+def _can_resume_rebuild(path: Path, *, files: FileSystem) -> bool:
+    """Return whether an earlier start has begun to rebuild this very file, and has left a readable new one."""
+    unfinished = _with_suffix(path, _UNFINISHED)
+    if not (unfinished.exists() and path.exists()):
+        return False
+    try:
+        with WorldFile(unfinished, files=files) as world:
+            return ResumePoint(world, source=files.identity(path)).is_resumed
+    except WorldFileDamaged as error:
+        log.warning("discarding %s: %s", unfinished, error.message)
+        return False
+
+
+def _delete_unfinished(path: Path) -> None:
+    """Delete the new file of a rebuild that cannot be resumed, and have the world file checked again."""
+    unfinished = _with_suffix(path, _UNFINISHED)
+    with typed_errors("deleting an unfinished rebuild", unfinished):
+        if unfinished.exists():
+            for suffix in _SQLITE_SUFFIXES:
+                _with_suffix(unfinished, suffix).unlink(missing_ok=True)
+            _with_suffix(path, _CHECKED).write_text("")
+
+
+def _rebuild(path: Path, *, files: FileSystem, progress: StartupProgress) -> None:
+    unfinished = _with_suffix(path, _UNFINISHED)
+    try:
+        with WorldFile(unfinished, files=files) as world:
+            rescue(_follow_link(path), world, source=files.identity(path), progress=progress)
+            # VOTED may be among the lost rows. The new file needs no integrity check.
+            world.note(**{VOTED: "yes", IN_USE: ""})
+            world.checkpoint()  # closing the file would not report a full disk
+    except WorldFileDamaged:
+        _delete_unfinished(path)  # the new file is damaged too, and every start that resumes it would fail
+        raise
+    with typed_errors("replacing the damaged world file", path):
+        os.replace(unfinished, _with_suffix(path, _COMPLETE))

@@ -1,0 +1,260 @@
+"""Work at startup that grows with the history resumes after a kill, instead of starting from zero."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import shutil
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from agentworld_node.ledger import recovery, taking_over
+from agentworld_node.ledger.data_folder import DataFolder, read_world
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.storage import former
+from agentworld_node.storage.world_file import WORLD, WorldFile
+from tests.unit.node.ledger.test_taking_over import Killed, Life, contents
+from tests.unit.node.maintenance.folders import change, fill, long_chain
+from tests.unit.node.storage.damage import flip_page
+from tests.unit.node.storage.former_folders import unpack
+
+BATCH_ROWS = 8
+
+
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(taking_over, "BATCH_ROWS", BATCH_ROWS, raising=False)
+
+
+@pytest.fixture
+def reads(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Count the rows and records that are read from damaged files and from files of format 1."""
+    counts = Counter[str]()
+
+    def counted(name: str, read: Callable[..., Iterator[object]]) -> Callable[..., Iterator[object]]:
+        def wrapped(*arguments: object) -> Iterator[object]:
+            for item in read(*arguments):
+                counts[name] += 1
+                yield item
+
+        return wrapped
+
+    monkeypatch.setattr(former, "rows", counted("rows", former.rows))
+    monkeypatch.setattr(former, "_records", counted("records", former._records))
+    return counts
+
+
+@pytest.fixture(scope="module")
+def intact(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("intact")
+    asyncio.run(fill(folder, long_chain(28)))
+    return folder
+
+
+def damaged_copy(intact: Path, folder: Path, table: str) -> Path:
+    shutil.copytree(intact, folder)
+    change(folder, "UPDATE facts SET value = 'damaged' WHERE name = 'in_use'")
+    with contextlib.closing(sqlite3.connect(folder / WORLD)) as connection:
+        (page,) = connection.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", (table,)).fetchone()
+    flip_page(folder / WORLD, page=page)
+    return folder
+
+
+def open_until_killed(folder: Path, *, writes: int) -> bool:
+    """Open a data directory, and return whether the process was killed before it had finished."""
+    with pytest.MonkeyPatch.context() as patched:
+        Life(patched, writes)
+        try:
+            DataFolder.open(folder).close()
+        except Killed:
+            return True
+    return False
+
+
+def contents_of(folder: Path) -> dict[str, object]:
+    with read_world(folder) as world:
+        return contents(world)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("table", ["kinds", "receipts"])
+def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_path: Path, table: str) -> None:
+    folder = damaged_copy(intact, tmp_path / "data", table)
+    assert any(not open_until_killed(folder, writes=12) for _ in range(40))
+    assert contents_of(folder) == contents_of(intact)
+    assert sorted(path.name for path in folder.glob(f"{WORLD}*")) == [WORLD, f"{WORLD}.damaged-1"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long)])
+def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp_path: Path, stride: int) -> None:
+    for writes in itertools.count(0, stride):
+        folder = damaged_copy(intact, tmp_path / str(writes), "receipts")
+        if not open_until_killed(folder, writes=writes):
+            break
+        DataFolder.open(folder).close()
+        assert contents_of(folder) == contents_of(intact)
+    assert writes > 20
+
+
+def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact: Path, tmp_path: Path) -> None:
+    folder = damaged_copy(intact, tmp_path / "data", "kinds")
+    assert open_until_killed(folder, writes=12)
+    shutil.copy2(intact / WORLD, folder)
+    DataFolder.open(folder).close()
+    assert [path.name for path in folder.glob(f"{WORLD}*")] == [WORLD]
+    assert contents_of(folder) == contents_of(intact)
+
+
+def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact: Path, tmp_path: Path) -> None:
+    folder = damaged_copy(intact, tmp_path / "data", "kinds")
+    assert open_until_killed(folder, writes=12)
+    flip_page(folder / f"{WORLD}.new", page=1)
+    DataFolder.open(folder).close()
+    assert contents_of(folder) == contents_of(intact)
+
+
+def test_a_linked_file_is_rebuilt_on_its_own_disk(intact: Path, tmp_path: Path) -> None:
+    folder, target = damaged_copy(intact, tmp_path / "data", "kinds"), tmp_path / "large" / WORLD
+    target.parent.mkdir()
+    (folder / WORLD).rename(target)
+    (folder / WORLD).symlink_to(target)
+    DataFolder.open(folder).close()
+    assert (folder / WORLD).resolve() == target.resolve()
+    assert contents_of(folder) == contents_of(intact)
+
+
+def test_an_integrity_check_does_not_repeat_finished_steps(
+    intact: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = shutil.copytree(intact, tmp_path / "data")
+    change(folder, "UPDATE facts SET value = 'another place' WHERE name = 'in_use'")
+    full_scans = []
+    monkeypatch.setattr(WorldFile, "_check_whole", lambda world: full_scans.append(world.folder))
+
+    def kill(_world: WorldFile) -> None:
+        raise Killed
+
+    with contextlib.closing(sqlite3.connect(folder / WORLD)) as other, pytest.MonkeyPatch.context() as patched:
+        # The last connection that closes writes to the file, which a killed process does not do.
+        other.execute("SELECT * FROM facts").fetchall()
+        patched.setattr(WorldFile, "spans", kill)
+        with pytest.raises(Killed):
+            DataFolder.open(folder)
+        patched.undo()
+        DataFolder.open(folder).close()
+    assert full_scans == [folder]
+    assert [path.name for path in folder.glob(f"{WORLD}*")] == [WORLD]
+
+
+@pytest.mark.slow
+def test_a_migration_does_not_read_again_what_it_has_copied(tmp_path: Path, reads: Counter[str]) -> None:
+    folder = unpack(tmp_path)["whole"]
+    expected = contents_of(folder)
+    votes = sum(1 for _ in former.log_records(folder, former.VOTES))
+    first_run = reads.copy()
+
+    def kill(*_arguments: object, **_options: object) -> None:
+        raise Killed
+
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(taking_over, "settle", kill)
+        with pytest.raises(Killed):
+            DataFolder.open(folder)
+    reads.clear()
+    DataFolder.open(folder).close()
+    assert reads["records"] == votes
+    assert reads["rows"] < first_run["rows"] / 2
+    assert contents_of(folder) == expected
+
+
+@pytest.mark.slow
+def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_path: Path) -> None:
+    backup = unpack(tmp_path)["whole"]
+    folder = shutil.copytree(backup, tmp_path / "data")
+    DataFolder.open(folder).close()
+    change(folder, "DELETE FROM receipts")
+    shutil.copytree(backup, folder, dirs_exist_ok=True)
+    DataFolder.open(folder).close()
+    assert contents_of(folder) == contents_of(backup)
+
+
+def test_a_replay_resumes_at_the_last_snapshot_that_it_has_passed(
+    intact: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, genesis = shutil.copytree(intact, tmp_path / "data"), long_chain(2).genesis
+    change(folder, "DELETE FROM snapshots")
+    execute, heights = recovery.execute, []
+
+    def execute_until_killed(chain, *arguments):
+        heights.append(chain.next_height)
+        if len(heights) == 20:
+            raise Killed
+        return execute(chain, *arguments)
+
+    monkeypatch.setattr(recovery, "execute", execute_until_killed)
+    with pytest.raises(Killed):
+        Ledger.open(folder, genesis)
+    Ledger.open(folder, genesis).close()
+    assert heights == [*range(1, 21), *range(19, 29)]
+
+
+# Directories of format 1 that an administrator has rearranged
+
+
+@pytest.fixture
+def legacy(tmp_path: Path) -> Path:
+    return unpack(tmp_path / "legacy")["whole"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["blobs", "votes", "blobs/packs"])
+def test_a_linked_directory_is_migrated(legacy: Path, tmp_path: Path, name: str) -> None:
+    expected, target = contents_of(legacy), tmp_path / "large"
+    (legacy / name).rename(target)
+    (legacy / name).symlink_to(target)
+    (target / "holiday.jpg").touch()
+    DataFolder.open(legacy).close()
+    assert contents_of(legacy) == expected
+    assert [path.name for path in target.iterdir()] == ["holiday.jpg"]
+
+
+def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything(legacy: Path, tmp_path: Path) -> None:
+    shutil.rmtree(legacy / "blobs")
+    (legacy / "blobs").symlink_to(tmp_path / "not-mounted")
+    segments = former.segments(legacy, former.LOG)
+    with pytest.raises(Exception, match=r"blobs.*not-mounted.*mount"):
+        DataFolder.open(legacy)
+    assert former.segments(legacy, former.LOG) == segments
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("call", "name"), [("rmdir", "blobs"), ("unlink", ".pack"), ("unlink", "index.sqlite")])
+def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
+    legacy: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, call: str, name: str
+) -> None:
+    expected, delete = contents_of(legacy), getattr(os, call)
+
+    def refuse(path: Path, **options: object) -> None:
+        if str(path).endswith(name):
+            raise OSError(16, "Device or resource busy", str(path))
+        delete(path, **options)
+
+    monkeypatch.setattr(os, call, refuse)
+    DataFolder.open(legacy).close()
+    assert contents_of(legacy) == expected
+    assert f"{name}: Device or resource busy" in caplog.text
+
+
+def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
+    own = [legacy / name for name in ("index.sqlite.bak", "log/node.log", "votes/README", "blobs/lost+found")]
+    for path in own:
+        path.touch()
+    DataFolder.open(legacy).close()
+    assert [path for path in own if not path.exists()] == []
