@@ -9,7 +9,7 @@ import pytest
 
 from agentworld import Refused, comparison, on
 from agentworld.testing import call
-from agentworld.world import BEGINNING_MS, World
+from agentworld.world import BEGINNING_MS, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
 
@@ -116,7 +116,10 @@ def test_actions_that_fail_cost_no_more_than_they_use(rules, native):
     world = World([rules], native=native)
     ada, bob = world.agents(["ada", "bob"])
     before = world.height
-    receipts = world.step([*[ada.action("lake.fish", fish="3") for _ in range(30)], bob.action("lake.fish", fish=3)])
+    with pytest.warns(RuleFailedWarning, match="TypeError"):
+        receipts = world.step(
+            [*[ada.action("lake.fish", fish="3") for _ in range(30)], bob.action("lake.fish", fish=3)]
+        )
     assert [receipt.ok for receipt in receipts] == [False] * 30 + [True]
     assert world.height == before + 1
 
