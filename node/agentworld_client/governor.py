@@ -85,7 +85,8 @@ class Governor:
     async def changes_for(self, manifest: dict[str, Value], *, activate: bool) -> dict[str, Value]:
         """Returns the change set that registers a module, or upgrades the one that is active under its id.
 
-        A version that is registered already is only activated; InvalidField when that was with another manifest.
+        A version that is registered already is only activated; InvalidField when that was with another manifest, or
+        without ``activate``.
         """
         found = parse_manifest(manifest)
         known = await read_record(self._client, RegistryRecord, found.module_id, found.version)
@@ -95,8 +96,11 @@ class Governor:
                     "is registered with another manifest",
                     field="manifest.version",
                     value=found.version,
-                    remedy="give the module a new version",
+                    remedy="give the module a new version, in its manifest or with --version",
                 )
+            if not activate:
+                remedy = "to activate it, leave out --register-only"
+                raise InvalidField(f"{found.module_id} {found.version} is already registered", remedy=remedy)
             return {"activate": [{"module_id": found.module_id, "version": found.version}]}
         active = await read_record(self._client, ActiveRecord, found.module_id)
         changes: dict[str, Value] = {"register": [manifest]}
@@ -122,7 +126,15 @@ class Governor:
         artifact = await read_record(self._client, ArtifactRecord, content_id(code))
         pieces = split_artifact(code)[0 if artifact is None else artifact.received :]
         changes = await self.changes_for(manifest, activate=True)
-        await self._commit([*(self._agent.act(ARTIFACT_PUT, piece) for piece in pieces), await self._creation(changes)])
+        uploads = [self._agent.act(ARTIFACT_PUT, piece) for piece in pieces]
+        return await self._enact_changes(changes, approver, uploads)
+
+    async def deactivate(self, module_id: str, *, reason: str, approver: Agent) -> int:
+        """Deactivate a module immediately, in the same way as ``enact``. Its state and rows stay in the world."""
+        return await self._enact_changes({"deactivate": [{"module_id": module_id, "reason": reason}]}, approver, [])
+
+    async def _enact_changes(self, changes: dict[str, Value], approver: Agent, uploads: list[ActionEnvelope]) -> int:
+        await self._commit([*uploads, await self._creation(changes)])
         # Only now is it known which proposal is ours: another one may have come before it.
         number = await self._newest()
         step = {"proposal": number}

@@ -37,6 +37,8 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
             for part in ("action", "event"):
                 changed = _differences(part, old.get(f"{part}s", {}), new.get(f"{part}s", {}))
                 lines += [f"{module_id}: {line}" for line in changed]
+            for table in _find_dropped_tables(old, new):
+                lines.append(f"{module_id}: the table {table} is no longer used; its rows stay in the state")
     return lines
 
 
@@ -51,6 +53,14 @@ async def _said(client: GatewayClient, module_id: str, version: str, changes: Ch
     manifest = parse_manifest(record.manifest)
     said: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][module_id]
     return said
+
+
+def _find_dropped_tables(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
+    """Return the tables that only the old version declares. A renamed table starts empty, which is easy to miss."""
+    before, after = old.get("rows"), new.get("rows")
+    if not isinstance(before, list) or not isinstance(after, list) or new.get("more_rows"):
+        return []
+    return [table for table in before if table not in after]
 
 
 def _differences(what: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:

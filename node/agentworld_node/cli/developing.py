@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import hashlib
 import json
 import math
@@ -24,6 +25,7 @@ from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governor import Governor, read_record
+from agentworld_client.module_versions import find_free_version
 from agentworld_client.submit import Agent
 from agentworld_client.system_errors import raise_open_files
 from agentworld_core.errors import (
@@ -38,7 +40,6 @@ from agentworld_core.ids import id_like
 from agentworld_core.world.actions import EXAMPLES
 from agentworld_core.world.events import AGENT_MOVED
 from agentworld_core.world.modules.apply import ACTION_TAKEN
-from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.records import ActiveRecord, ModuleStateRecord, RegistryRecord
 from agentworld_core.world.modules.sandbox import initial_state
@@ -47,6 +48,7 @@ from agentworld_node.cli.app import DEFAULT_GATEWAY, OutputOption, app, command,
 from agentworld_node.cli.following import is_failure, told, trouble_of
 from agentworld_node.cli.governance_keys import governance_signers
 from agentworld_node.cli.holding import follow_keys
+from agentworld_node.cli.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.local import (
     default_base,
     folder_behind,
@@ -91,6 +93,9 @@ async def dev(
     settings: Settings = None,
     fresh: Annotated[
         bool, typer.Option("--fresh", help="Begin again: delete the past of the world that this command made.")
+    ] = False,
+    prune: Annotated[
+        bool, typer.Option("--prune", help="Deactivate modules that dev activated earlier and that have no FILE now.")
     ] = False,
     gateway: Annotated[
         str | None,
@@ -137,7 +142,7 @@ async def dev(
             print_json(links.document) if output is Output.json else links.show()
         stack.callback(workshop.begin_again)
         works = [
-            workshop.watch(sources),
+            workshop.watch(sources, prune=prune),
             workshop.tell(everything=everything or output is Output.json, quiet=quiet),
             workshop.tell_repeats(),
             *([] if output is Output.json else [follow_keys(address, stays=not world)]),
@@ -253,7 +258,7 @@ async def _workshop(gateway: str, name: str, output: Output) -> AsyncIterator[_W
         client.patience = PATIENCE_SECONDS  # a slow machine needs some time to check code
         signer = governance_signers([], gateway, directory)[0]
         agents = [
-            Agent(signer, world_id=genesis.world_id, actor_id=f"dev-{name}{part}")
+            Agent(signer, world_id=genesis.world_id, actor_id=f"{DEV_AGENT_PREFIX}{name}{part}")
             for part in ("", "-second")  # who approves a proposal is not who made it
         ]
         for agent in agents:
@@ -271,6 +276,8 @@ class _Source:
         self.file = file
         self.parameters = parameters
         self.saves = Saves(file, needed_files)
+        self.was_tried = False
+        self.module_id = ""
         self.in_force = ""
         self.start: str | None = None
 
@@ -287,17 +294,62 @@ class _Workshop:
         self._output = output
         self._suggested: set[str] = set()
         self._repeats: Repeats[Text] = Repeats()
+        self._checked_ids: set[str] | None = None
+        self._reported_tables: set[tuple[str, str]] = set()
 
-    async def watch(self, sources: Sequence[_Source]) -> None:
+    async def watch(self, sources: Sequence[_Source], *, prune: bool) -> None:
         """Brings each save into force, for ever."""
         while True:
-            for source in sources:
-                if source.saves.look():
-                    await self._take(source)
-                elif source.saves.has_gone:
-                    says = f"{source.file} is gone or empty; the rules that it had stay in force until it has new ones"
-                    _say(self._output, {"file": str(source.file), "gone": True}, says)
+            await self.take_saves(sources, prune=prune)
             await asyncio.sleep(LOOK_SECONDS)
+
+    async def take_saves(self, sources: Sequence[_Source], *, prune: bool) -> None:
+        """Activate the files that were saved since the last call, and report active modules that have no file."""
+        for source in sources:
+            if source.saves.look():
+                await self._take(source)
+                source.was_tried = True
+            elif source.saves.has_gone:
+                says = f"{source.file} is gone or empty; the rules that it had stay in force until it has new ones"
+                _say(self._output, {"file": str(source.file), "gone": True}, says)
+                source.was_tried = True
+        module_ids = {source.module_id for source in sources}
+        if module_ids == self._checked_ids or not all(source.was_tried for source in sources):
+            return
+        self._checked_ids = module_ids
+        # A file with an error provides no module yet. Pruning then would deactivate its last good rules.
+        may_prune = prune and all(source.module_id for source in sources)
+        try:
+            for module in await find_other_modules(self._client, module_ids):
+                await self._handle_other_module(module, prune=may_prune)
+        except AgentWorldError as error:
+            if _is_transient(error):
+                self._checked_ids = None
+            print_error(error, self._output)
+
+    async def _handle_other_module(self, module: OtherModule, *, prune: bool) -> None:
+        """Report or deactivate a module without a file. It may belong to a second ``dev``, so that needs --prune."""
+        name, document = f"{module.module_id} {module.version}", dataclasses.asdict(module)
+        if module.from_dev and prune:
+            await self._governor.deactivate(module.module_id, reason="agentworld dev --prune", approver=self._approver)
+            _say(self._output, {"deactivated": document}, f"{name} is deactivated; its state and rows stay")
+            return
+        if module.from_dev:
+            remedy = "to deactivate it, run dev again with --prune"
+        else:
+            words = ("module", "deactivate", module.module_id, "--reason", "unused")
+            remedy = f"to deactivate it: {typed(*words, gateway=self._gateway)}"
+        message = f"{name} is still active, but was not built from these files; {remedy}"
+        _say(self._output, {"other_module": document}, Text(message, "yellow" if module.from_dev else "dim"))
+
+    async def _report_unused_tables(self, module_id: str, module: ModuleFile) -> None:
+        for table, count in (await find_unused_tables(self._client, module)).items():
+            if (module_id, table) not in self._reported_tables:
+                self._reported_tables.add((module_id, table))
+                message = f"{module_id} no longer uses the table {table}, which still has {count} rows"
+                remedy = "if you renamed it, move the rows in a beat rule"
+                document = {"module_id": module_id, "unused_table": table, "rows": count}
+                _say(self._output, document, Text(f"{message}; {remedy}", "yellow"))
 
     async def tell(self, *, everything: bool, quiet: bool) -> None:
         """Shows what happens in the world, but for the steps of governance, for ever.
@@ -342,20 +394,20 @@ class _Workshop:
             module = await asyncio.to_thread(read_module, source.file, parameters=source.parameters)
             version, height = await self._enact(module)
         except AgentWorldError as error:
-            if isinstance(error, TimedOut | GatewayUnreachable) or error.code == STALE_BASE:
-                # The world is slow, or somebody else has changed it meanwhile: that is no fault of the rules.
+            if _is_transient(error):
                 source.saves.again()
             print_error(error, self._output)
             if source.in_force and self._output is not Output.json:
                 console.print(f"{source.in_force} stays in force", style="dim")
             return
-        module_id = str(module.manifest["module_id"])
+        module_id = source.module_id = str(module.manifest["module_id"])
         is_first, source.in_force = not source.in_force, f"{module_id} {version}"
         seconds = round(time.monotonic() - began, 1)
         says = f"{source.in_force} is in force" + ("" if height is None else f" since height {height} ({seconds} s)")
         self.begin_again()
         found = {"module_id": module_id, "version": version, "height": height, "seconds": seconds}
         _say(self._output, found, Text(says, "green"))
+        await self._report_unused_tables(module_id, module)
         if self._output is Output.json:
             return
         start = start_of(module.script)
@@ -376,11 +428,15 @@ class _Workshop:
             registered = await read_record(self._client, RegistryRecord, module_id, active.version)
             if registered is not None and registered.manifest == {**manifest, "version": active.version}:
                 return active.version, None
-        while await read_record(self._client, RegistryRecord, module_id, version) is not None:
-            version = next_version(version if active is None else active.version)
-            active = None
+        if await read_record(self._client, RegistryRecord, module_id, version) is not None:
+            version = await find_free_version(self._client, module_id, version if active is None else active.version)
         manifest = {**manifest, "version": version}
         return version, await self._governor.enact(module.code, manifest, approver=self._approver)
+
+
+def _is_transient(error: AgentWorldError) -> bool:
+    """Return whether the world was slow or was changed concurrently, so that the same step may succeed later."""
+    return isinstance(error, TimedOut | GatewayUnreachable) or error.code == STALE_BASE
 
 
 def _example(module: ModuleFile) -> tuple[str, str] | None:

@@ -21,20 +21,23 @@ from agentworld_client.governor import (
     read_proposal,
     read_record,
 )
+from agentworld_client.module_versions import choose_version
 from agentworld_client.proposed import changes_for_clients
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized, Unsupported
+from agentworld_core.ids import check_id
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
+from agentworld_core.world.modules.documents import take_version
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
-from agentworld_core.world.modules.records import APPROVED, SHADOWED, ProposalRecord
+from agentworld_core.world.modules.records import APPROVED, SHADOWED, ActiveRecord, ProposalRecord
 from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, AgentOption, Answer, Gateway, command, command_group, typed
 from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers, latest_directory
-from agentworld_node.cli.module_files import read_module, read_object
+from agentworld_node.cli.module_files import is_script, read_module, read_object
 from agentworld_node.cli.modules import module_app
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.input_files import typed_text
@@ -60,6 +63,10 @@ async def publish(
         Path | None,
         typer.Option("--manifest", "-m", help="Its manifest; default: lake.json beside lake.wasm, or manifest.json."),
     ] = None,
+    version: Annotated[
+        str | None,
+        typer.Option("--version", help="Version to register; default: that of --manifest, or else the next free one."),
+    ] = None,
     key: KeyOption = None,
     agent: AgentOption = None,
     activate: Annotated[
@@ -69,15 +76,49 @@ async def publish(
 ) -> Answer:
     """Bring a module onto the ledger and propose it; an active one of its id is upgraded.
 
-    Nothing changes until the proposal is shadowed, approved and applied. Doing it again sends only what is missing.
+    Nothing changes until the proposal is shadowed, approved and applied. Doing it again sends only what is missing. A
+    module that is identical to an earlier version is activated under that version, with the state as it is now.
     """
     module = read_module(file, manifest)  # what is wrong with the files is said before anything is sent
+    module_id, warnings = module.manifest["module_id"], doubtful_kinds([module.manifest])
+    if version is not None:
+        take_version(version, "--version")
+    async with GatewayClient(gateway) as client:
+        if version is None and manifest is None:
+            version = await choose_version(client, module.manifest, is_placeholder=is_script(file))
+        active = await read_record(client, ActiveRecord, module_id)
+    published = module.manifest if version is None else {**module.manifest, "version": version}
     async with _governor(gateway, key, agent) as governor:
+        # The code stays in the ledger forever, so a version conflict must be found before the upload.
+        changes = await governor.changes_for(published, activate=activate)
         artifact = await governor.publish(module.code)
-        number = await governor.propose(await governor.changes_for(module.manifest, activate=activate))
-    warnings = doubtful_kinds([module.manifest])
-    found = {"artifact": artifact, "proposal": number, **({"warnings": warnings} if warnings else {})}
-    return _proposed(found, key, gateway)
+        number = await governor.propose(changes)
+    if active is not None and active.version == published["version"]:
+        # The proposal is still made, so that a script can run the same four commands after every commit.
+        warnings.append({"path": module_id, "message": f"{active.version} is already active, so nothing will change"})
+    found = {"artifact": artifact, "proposal": number, **({"version": version} if version else {})}
+    return _proposed({**found, **({"warnings": warnings} if warnings else {})}, key, gateway)
+
+
+@command(module_app)
+async def deactivate(
+    module: Annotated[str, typer.Argument(metavar="MODULE", help="The module to deactivate.")],
+    *,
+    reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
+    key: KeyOption = None,
+    agent: AgentOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Propose to deactivate a module, for example after its script was renamed. Its state and rows stay.
+
+    Nothing changes until the proposal is shadowed, approved and applied.
+    """
+    async with GatewayClient(gateway) as client:
+        if await read_record(client, ActiveRecord, check_id(module, field="MODULE")) is None:
+            raise NotFound("is not active", field="MODULE", value=module, remedy="see agentworld module list")
+    async with _governor(gateway, key, agent) as governor:
+        changes = {"deactivate": [{"module_id": module, "reason": typed_text(reason, field="--reason")}]}
+        return _proposed({"proposal": await governor.propose(changes)}, key, gateway)
 
 
 @command(module_app)

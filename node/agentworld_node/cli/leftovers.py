@@ -1,0 +1,53 @@
+"""Find the modules and tables that remain in a world after they were renamed or removed in the source files."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from agentworld_client.description import described_by
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governor import read_record
+from agentworld_core.dataclass import dataclass
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.modules.records import ProposalRecord, RegistryRecord
+from agentworld_node.cli.module_files import ModuleFile
+
+DEV_AGENT_PREFIX = "dev-"
+"""The ids of the agents with which ``agentworld dev`` changes the rules start with this."""
+
+
+@dataclass(frozen=True)
+class OtherModule:
+    """An active module without a source file. ``from_dev`` is true if ``agentworld dev`` has registered its version."""
+
+    module_id: str
+    version: str
+    from_dev: bool
+
+
+async def find_other_modules(client: GatewayClient, module_ids: Collection[str]) -> list[OtherModule]:
+    """Return the active modules that are not among these."""
+    modules = []
+    for entry in await client.state_entries("active/"):
+        module_id, version = entry["key"].removeprefix("active/"), entry["value"]["version"]
+        if module_id in module_ids:
+            continue
+        registered = await read_record(client, RegistryRecord, module_id, version)
+        # A module of the genesis has no proposal.
+        proposal = None if registered is None else await read_record(client, ProposalRecord, registered.proposal)
+        from_dev = proposal is not None and proposal.author.startswith(DEV_AGENT_PREFIX)
+        modules.append(OtherModule(module_id, version, from_dev))
+    return modules
+
+
+async def find_unused_tables(client: GatewayClient, module: ModuleFile) -> dict[str, int]:
+    """Return the row counts of the tables that a module has in the world, but no longer declares."""
+    manifest = parse_manifest(module.manifest)
+    description = described_by([(manifest, module.code)])["modules"][manifest.module_id]
+    if not isinstance(description.get("rows"), list) or description.get("more_rows"):
+        return {}
+    prefix = f"rows/{manifest.module_id}/"
+    counts = {
+        entry["key"].removeprefix(prefix): entry["value"]["count"] for entry in await client.state_entries(prefix)
+    }
+    return {table: count for table, count in counts.items() if table not in description["rows"]}
