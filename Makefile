@@ -139,7 +139,7 @@ mutations: setup ## Plants every bug in the core and in whole nodes, and says ho
 	@$(BIN)/python -m tests.simulation.nodes --mutations
 
 .PHONY: integration
-integration: setup kubernetes-tools ## Real processes, disks and sockets on loopback
+integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sockets on loopback
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
 
 .PHONY: newest-python
@@ -205,6 +205,10 @@ setup: ## The development environment, with the system packages it needs; a no-o
 .PHONY: kubernetes-tools
 kubernetes-tools: setup ## Install kube-apiserver, etcd and helm for the tests, if micromamba is available
 	@$(BIN)/python hack/kubernetes-tools $(if $(REQUIRE),--require)
+
+.PHONY: old-sqlite
+old-sqlite: ## Install the oldest supported SQLite for the tests, if micromamba is available
+	@hack/old-sqlite
 
 .PHONY: screenshot
 screenshot: setup ## Take the README's screenshot again; needs Chromium

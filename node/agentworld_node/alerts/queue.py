@@ -124,7 +124,7 @@ class AlertQueue(SqliteFile):
 
     def _prepare(self) -> None:
         self._create_or_check(_TABLES, application_id=_APPLICATION_ID)
-        if not self._rows("SELECT 1 FROM sqlite_schema WHERE name = 'subjects'"):
+        if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'subjects'"):
             with self._transaction() as connection:
                 *_, older = [connection.execute(statement).rowcount for statement in _ONE_FOR_EACH]
                 _count(connection, {"dropped_for_room": older})
@@ -299,7 +299,7 @@ def _revive(connection: sqlite3.Connection, numbers: Sequence[int], sinks: Colle
 
 
 def _count(connection: sqlite3.Connection, changes: Mapping[str, int], *, sink: str = "") -> None:
-    put = "INSERT INTO counters VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET value = value + excluded.value"
+    put = "INSERT INTO counters VALUES (?, ?, ?) ON CONFLICT (sink, name) DO UPDATE SET value = value + excluded.value"
     connection.executemany(put, [(sink, name, change) for name, change in changes.items()])
 
 

@@ -10,6 +10,12 @@ def main(name: str = "agentworld") -> None:
         _main(name)
     except KeyboardInterrupt:
         sys.exit(130)  # before any command could begin
+    except ImportError as error:  # before a command could begin, and with it the guard that prints errors
+        from agentworld_node.interpreter import explain_import_error
+
+        if (explained := explain_import_error(error)) is None:
+            raise
+        sys.exit(f"error ({explained.code}) {explained}")
     except SystemExit as end:
         if "obstore" in sys.modules and isinstance(end.code, int):
             # A thread of this library that meets the end of the interpreter aborts the process.

@@ -23,6 +23,7 @@ from agentworld_core.text import parse_json
 from agentworld_node.cli.commands import Output
 from agentworld_node.cli.guard import guarded
 from agentworld_node.input_files import read_file
+from agentworld_node.interpreter import check_interpreter
 from agentworld_node.late_certificates import late_certificates
 from agentworld_node.logs import LogFormatter
 from agentworld_node.storage.errors import HistoryMissing
@@ -61,6 +62,7 @@ def run_node(config: Path, *, roles: str | None = None, log_level: str = "info",
 
 async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: float) -> None:
     configure_logging(log_level)
+    check_interpreter()
     settings = read_config(path)
     if roles is not None:
         plain = dataclasses.replace(settings, roles=tuple(role.strip() for role in roles.split(","))).to_dict()

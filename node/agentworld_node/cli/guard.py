@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.cli.commands import Output
+from agentworld_node.interpreter import explain_import_error
 
 
 def guarded(run: Callable[[], object]) -> None:
@@ -28,6 +29,8 @@ def guarded(run: Callable[[], object]) -> None:
         unexpected = AgentWorldError(
             f"unexpected {type(error).__name__}: {error}", remedy="set AGENTWORLD_DEBUG=1 to see where it comes from"
         )
+        if isinstance(error, ImportError):
+            unexpected = explain_import_error(error) or unexpected
         if isinstance(error, OSError):
             lost_folder = isinstance(error, FileNotFoundError) and error.filename is None
             unexpected = system_refused(error, "the current folder, which may be deleted" if lost_folder else "")

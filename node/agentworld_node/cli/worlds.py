@@ -51,6 +51,7 @@ from agentworld_node.cli.sharing import Share, invite, usual_wish
 from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, print_links, watching
 from agentworld_node.files import read_settings
 from agentworld_node.input_files import STANDARD_INPUT, read_file
+from agentworld_node.interpreter import check_interpreter
 from agentworld_node.local.control import ControlClient, stop_world, until_running, until_settled
 from agentworld_node.local.desired import Applied, Outcome, check_installed
 from agentworld_node.local.home import WorldFolder
@@ -121,6 +122,7 @@ def up(
     It ends with Ctrl-C or `agentworld down`, and goes on where it was when it is started again with the same folder.
     Others come in only with --share, which also shares a world that runs already.
     """
+    check_interpreter()
     choice = choose(world, filename or [], data)
     if data is None:
         check_project(choice, ask=output is not Output.json and not dry_run)

@@ -35,6 +35,7 @@ from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.membership import plan_revocations
 from agentworld_node.api.limits import server_log
 from agentworld_node.api.requests import Handler, errors_as_json, json_of
+from agentworld_node.interpreter import check_interpreter
 from agentworld_node.local.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
 from agentworld_node.local.driver import WorldDriver
 from agentworld_node.local.fleet import Fleet
@@ -115,6 +116,7 @@ class Supervisor:
         ``config_maps`` are those in which the World may have modules to begin with. ``ready`` is called once when the
         world has its genesis and its processes are about to start.
         """
+        check_interpreter()
         # Of a world whose folder was deleted under it: its ports are free again when it has ended.
         await end_supervisors(orphans(self._home.folder))
         self._home.prepare()

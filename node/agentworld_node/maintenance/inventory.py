@@ -168,8 +168,9 @@ class Inventory:
 
     def mend(self, blobs: Mapping[str, bytes]) -> int:
         """Stores those blobs that are damaged or missing, and returns how many that are."""
-        query = "DELETE FROM temp.wrong WHERE hash = ? RETURNING 1"
-        wrong = [data for name, data in blobs.items() if self._execute(query, bytes.fromhex(name))]
+        query = "DELETE FROM temp.wrong WHERE hash = ?"
+        with self.world.tables() as tables:
+            wrong = [data for name, data in blobs.items() if tables.execute(query, (bytes.fromhex(name),)).rowcount]
         self.world.put(wrong)
         return len(wrong)
 
@@ -182,9 +183,10 @@ class Inventory:
 
     def take(self, count: int) -> list[str]:
         """Returns the next of those that were chosen, at most so many."""
-        some = "SELECT number FROM temp.going ORDER BY number LIMIT ?"
-        rows = self._execute(f"DELETE FROM temp.going WHERE number IN ({some}) RETURNING hash", count)  # noqa: S608
-        return [name.hex() for (name,) in rows]
+        rows = self._execute("SELECT number, hash FROM temp.going ORDER BY number LIMIT ?", count)
+        if rows:
+            self._execute("DELETE FROM temp.going WHERE number <= ?", rows[-1][0])
+        return [name.hex() for _, name in rows]
 
     def amount(self, *, unreferenced: bool = False) -> Amount:
         """Returns how much is stored, in all or of what nothing needs."""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from agentworld_core.errors import AgentWorldError, Busy, InvalidField
+from agentworld_node.interpreter import check_sqlite_version
 from agentworld_node.storage.errors import StorageFailed, StorageFull, is_no_room, typed_errors
 from agentworld_node.storage.files import LOCAL_FILES, FileSystem
 
@@ -29,7 +30,9 @@ _NO_LOCKS = frozenset(
 )
 """What network disks without locks answer."""
 
-_UNREADABLE = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, sqlite3.SQLITE_IOERR_CORRUPTFS})
+# Python has a name for this code only if it was built with the headers of SQLite 3.34 or newer.
+_IOERR_CORRUPTFS = sqlite3.SQLITE_IOERR | 33 << 8
+_UNREADABLE = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _IOERR_CORRUPTFS})
 """What a disk answers for a bad sector."""
 
 
@@ -46,6 +49,7 @@ class SqliteFile(ABC):
 
     def __init__(self, path: Path, *, uri: str = "", settings: Sequence[str] = (), files: FileSystem = LOCAL_FILES):
         """Opens the file, through a ``uri`` and with other settings where it is only read."""
+        check_sqlite_version()
         self._path = path
         self._uri = uri or path.absolute().as_uri()
         self._files = files
@@ -101,7 +105,7 @@ class SqliteFile(ABC):
     def _create_or_check(self, tables: Sequence[str], *, application_id: int, version: int = 0) -> int:
         """Creates the tables in a new file, or checks that an old one has these; returns the version of its format."""
         (number,) = self._connection.execute("PRAGMA application_id").fetchone()
-        (known,) = self._connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()
+        (known,) = self._connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
         if number == 0 and known == 0:
             with self._transaction() as connection:
                 for statement in tables:
@@ -126,7 +130,7 @@ class SqliteFile(ABC):
         """Goes on to see what there is now, until it is closed, while others write."""
         with self._using() as connection:
             connection.execute("BEGIN")
-            connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()
+            connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
 
     def copy_to(self, path: Path) -> None:
         """Writes what it sees into a new file, which is not synced."""
@@ -206,6 +210,11 @@ class SqliteFile(ABC):
             remedy = "check the disk and its mount, then start the node again"
             if code in _NO_LOCKS:
                 remedy = "use a disk on which files can be locked and mapped, such as a local one or a block device"
+            elif primary == sqlite3.SQLITE_ERROR:
+                remedy = (
+                    f"SQLite {sqlite3.sqlite_version} has rejected a statement. If another program has changed the"
+                    " tables, restore the file from a backup; otherwise report this as a bug"
+                )
             raise StorageFailed(
                 f"the {self.name} failed: {error}", field=self.name, value=self._path, remedy=remedy
             ) from error
