@@ -101,7 +101,9 @@ spec:
                       - type: integer
                       - type: string
                       maxLength: 32
-                      pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                      x-kubernetes-validations:
+                      - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                        message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi for memory'
                   limits:
                     description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
                     type: object
@@ -112,7 +114,9 @@ spec:
                       - type: integer
                       - type: string
                       maxLength: 32
-                      pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                      x-kubernetes-validations:
+                      - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                        message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi for memory'
                 default:
                   requests:
                     cpu: 100m
@@ -136,7 +140,9 @@ spec:
                       type: string
                       maxLength: 128
                       minLength: 1
-                      pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
+                        message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                     value:
                       description: Its value.
                       type: string
@@ -962,14 +968,18 @@ spec:
                       refused can be taken back.
                     type: string
                     maxLength: 24
-                    pattern: ^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                      message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                     default: 10Gi
                   maxSize:
                     description: Size up to which the operator enlarges the volume by itself, by half each time that it is
                       four fifths full. The storage class has to allow expansion. Never when absent.
                     type: string
                     maxLength: 24
-                    pattern: ^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                      message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                   storageClassName:
                     description: Storage class of the volume; the default class of the cluster when absent. Fixed once the
                       volume is there.
@@ -997,7 +1007,9 @@ spec:
                       type: string
                       maxLength: 4096
                 x-kubernetes-validations:
-                - rule: '!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0'
+                - rule: (has(self.maxSize) && (self.maxSize == '' || !self.maxSize.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+                    || (has(self.size) && (self.size == '' || !self.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+                    || (!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0)
                   message: 'maxSize is less than size: raise it, or leave it out'
                   fieldPath: .maxSize
                 default: {}
@@ -1005,15 +1017,20 @@ spec:
                 description: Name of the World in this namespace. Immutable.
                 type: string
                 maxLength: 63
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                 x-kubernetes-validations:
+                - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                  message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
+                    or digit'
                 - rule: self == oldSelf
                   message: 'a Validator cannot move to another World: make a new one there'
               validatorId:
                 description: Id among the members and in every vote; the name of this resource when absent. Immutable.
                 type: string
                 maxLength: 63
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                x-kubernetes-validations:
+                - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                  message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
+                    or digit'
               weight:
                 description: Weight of its vote.
                 type: integer
@@ -1058,7 +1075,9 @@ spec:
                         description: Key of the PEM in the Secret.
                         type: string
                         maxLength: 253
-                        pattern: ^[-._a-zA-Z0-9]+$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                          message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                         default: identity.pem
               suspend:
                 description: Stop the pod and keep the data; it stays a member.
@@ -1242,9 +1261,10 @@ spec:
         - rule: self.metadata.name.matches('^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
           message: the name of a Validator is 1 to 63 lower-case letters, digits or '-', and begins and ends with a letter
             or digit
-        - rule: (has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
+        - rule: (has(self.spec.storage.size) && (self.spec.storage.size == '' || !self.spec.storage.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+            || ((has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
             && c.status == 'True')) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >=
-            0
+            0)
           message: 'a volume cannot shrink: keep the size or make it larger'
           fieldPath: .spec.storage.size
         - rule: '(has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == ''Degraded''

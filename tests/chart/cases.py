@@ -279,7 +279,33 @@ KEYS = [
     Case("revoked yesterday", key(revoked=[{"keyId": KEY_A, "at": "yesterday"}]), "spec.revoked[0].at"),
 ]  # fmt: skip
 
-CASES = [*WORLDS_TAKEN, *WORLDS_REFUSED, *VALIDATORS, *KEYS]
+# One case for each text format. Some of these fields are also compared with another field or with their old value.
+FORMATS = [
+    Case("interval in days", key(rotation={"interval": "30d"}), "use h, m, s or ms"),
+    Case("overlap in days", key(rotation={"interval": "720h", "overlap": "1d"}), "use h, m, s or ms"),
+    Case("lease in words", world("sequencer.retryPeriod", "2 sec"), "use h, m, s or ms"),
+    Case("size in GB", world("validators.template.storage", {"size": "10GB", "maxSize": "20Gi"}), "such as 10Gi"),
+    Case("memory in GB", world("gateway.template.resources.limits", {"memory": "1GB"}), "is not a quantity"),
+    Case("cpu as a number", world("gateway.template.resources.limits", {"cpu": 2, "memory": "1Gi"})),
+    Case("time without a zero", world("updateStrategy.window", {"start": "1:30", "end": "04:00"}), "not a time of day"),
+    Case("id with an underscore", validator(validatorId="a_b"), "is not an id"),
+    Case("key id in capitals", key(revoked=[{"keyId": KEY_A.upper()}]), "is not a key id"),
+    Case("public key in capitals", governance(publicKey="AB" * 32), "is not a public key"),
+    Case("short hash", world("join.genesisHash", "abcd"), "is not a content id"),
+    Case("peer as a URL", world("join.peers", ["http://a.example"]), "is not an address"),
+    Case("entry with a slash", key(secretRef={"name": "a", "key": "a/b"}), "is not the name of an entry"),
+    Case("variable with a dash", world("validators.template.env", [{"name": "A-B"}]), "is not a variable name"),
+    Case("repository with a space", world("image.repository", "a b"), "is not an image repository"),
+    Case("tag with a colon", world("image.tag", "node:1"), "is not an image tag"),
+    Case("digest without a hash", world("image.digest", "sha256:0"), "is not a digest"),
+    Case("bucket as a URL", world("storage.objectStore", {"bucket": "s3://abc"}), "is not the name of a bucket"),
+    Case("recipient of SSH", world("backup.recipients", ["ssh-ed25519"]), "is not an age recipient"),
+    Case("version with a space", world("genesis.modules", [{**MODULE, "version": "v 1", "artifact": {"blob": HASH}}]),
+         "is not a version"),
+    Case("host with a port", world("gateway.hosts", ["a.example:80"]), "is not the name of a host"),
+]  # fmt: skip
+
+CASES = [*WORLDS_TAKEN, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS]
 
 # The largest things the schema allows, against the CEL cost budget at run time and the size of stored objects.
 LARGEST = [

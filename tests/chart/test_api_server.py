@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import json
 from typing import Any
 
 import pytest
@@ -50,6 +51,8 @@ def test_a_manifest_is_taken_or_refused_with_a_sentence(api: ApiServer, case: Ca
     if case.says:
         assert answer.code == 422, answer.message
         assert case.says in answer.message
+        for jargon in ("should match", "evaluating rule", "google.protobuf"):
+            assert jargon not in answer.message
     else:
         assert answer.code in (200, 201), answer.message
         assert parse_manifest(answer.body).spec == parse_manifest(case.manifest).spec, "its defaults are ours"
@@ -65,6 +68,11 @@ def test_every_rule_is_broken_by_a_case() -> None:
         if not message.startswith("must lie between") and not any(says in message for says in said)
     ]
     assert unbroken == []
+
+
+@pytest.mark.parametrize("kind", FILES)
+def test_no_field_of_a_spec_is_rejected_with_a_regular_expression(kind: str) -> None:
+    assert '"pattern":' not in json.dumps(schema(kind)["properties"]["spec"])
 
 
 def test_the_examples_are_taken_strictly(api: ApiServer) -> None:

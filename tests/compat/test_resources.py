@@ -100,6 +100,14 @@ def merged(values: Any, changes: Any) -> Any:
     return values | {name: merged(values.get(name), item) for name, item in changes.items()}
 
 
+def has_rule_for(pattern: str, field: dict[str, Any]) -> bool:
+    """Return whether a CEL rule has replaced the pattern. The rule for CPU and memory accepts all quantities."""
+    rules = [rule["rule"] for rule in field.get("x-kubernetes-validations", ())]
+    if field.get("x-kubernetes-int-or-string"):
+        return rules == ["type(self) == int || (isQuantity(self) && !self.startsWith('-'))"]
+    return f"self.matches(r'{pattern}')" in rules
+
+
 def breaks(old: dict[str, Any], new: dict[str, Any], place: str) -> Iterator[str]:
     """Yields what a manifest for the old schema, or an operator that knows no other, could notice in the new one."""
     for name in sorted(new.get("properties", {}).keys() - old.get("properties", {}).keys()):
@@ -108,6 +116,8 @@ def breaks(old: dict[str, Any], new: dict[str, Any], place: str) -> Iterator[str
     if isinstance(new.get("default"), dict):  # fields that are new in it mean nothing to an old manifest
         known = {name: value for name, value in new["default"].items() if name in old.get("properties", {})}
         new = {**new, "default": known}
+    if "pattern" in old and "pattern" not in new and has_rule_for(old["pattern"], new):
+        new = {**new, "pattern": old["pattern"]}
     for word in ("type", "format", "pattern", "default"):
         if old.get(word) != new.get(word):
             yield f"{place}: {word} was {old.get(word)!r}, is {new.get(word)!r}"

@@ -36,6 +36,14 @@ def _add(checksum: int, value: int) -> int:
     return checksum
 
 
+_recipient = text(
+    62,
+    check_recipient,
+    pattern="^age1[0-9a-z]{58}$",
+    mismatch="is not an age recipient: use the public key that age-keygen prints, which begins with age1",
+)
+
+
 @dataclass(frozen=True, kw_only=True)
 class BackupSpec:
     """Who can bring the world back from the bucket of ``spec.storage.objectStore`` alone."""
@@ -43,4 +51,4 @@ class BackupSpec:
     #: Public keys of age (age1…). The private keys of the world, its network identities and its manifests are kept in
     #: the bucket too, encrypted for them. Whoever has one of their private halves governs the world. Without any, keep
     #: the keys yourself.
-    recipients: Annotated[tuple[str, ...], names(text(62, check_recipient, pattern="^age1[0-9a-z]{58}$"), 16)] = ()
+    recipients: Annotated[tuple[str, ...], names(_recipient, 16)] = ()

@@ -40,12 +40,12 @@ def _in_value(check: Check, value: Any, path: str, marks: tuple[Any, ...] = ()) 
         yield InvalidField(f"must be {' or '.join(allowed)}", field=path, value=value, remedy=remedy)
         return
     if isinstance(value, str):
-        patterns = {words.get("pattern"): f"does not match {words.get('pattern')}"}
+        patterns = {words["pattern"]: check.format_rule.message} if check.format_rule else {}
         patterns |= {_MOMENT: "is no time such as 2026-01-31T12:00:00Z"} if words.get("format") == "date-time" else {}
         rules = [mark for mark in marks if isinstance(mark, Rule)]
         patterns |= {found[1]: rule.message for rule in rules if (found := _MATCHES.fullmatch(rule.cel))}
         for pattern, says in patterns.items():
-            if pattern and re.search(pattern, value) is None:
+            if re.search(pattern, value) is None:
                 yield InvalidField(says, field=path)  # without the value, which may have secrets in it
     if isinstance(check.of, type):
         if check.take is mapping and hasattr(check.of, "RULES"):  # what is passed on has not been read

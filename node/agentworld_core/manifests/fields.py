@@ -70,12 +70,14 @@ class InvalidManifest(InvalidField):
 class Check:
     """What a field takes, once for us and once for an API server, as ``schema`` in words of OpenAPI.
 
-    ``of`` is what lies below: a spec, or the check of each item of a list or a mapping.
+    ``of`` is what lies below: a spec, or the check of each item of a list or a mapping. ``format_rule`` replaces the
+    schema's ``pattern`` in the CRD of a spec, because the API server reports a mismatch by printing the pattern.
     """
 
     take: Take
     schema: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     of: type[Any] | Check | None = None
+    format_rule: Rule | None = None
 
     def __call__(self, value: object) -> Any:
         return self.take(value)
@@ -362,24 +364,48 @@ def _texts(kind: str, limit: int, reserved: tuple[str, ...]) -> Check:
     return Check(take, schema, text(limit))
 
 
-def text(limit: int = 4096, rule: Callable[[str], str] = str, **schema: Any) -> Check:
-    """Takes a text of at most ``limit`` characters that, unless it is empty, follows a rule."""
+def text(limit: int = 4096, rule: Callable[[str], str] = str, *, mismatch: str = "", **schema: Any) -> Check:
+    """Takes a text of at most ``limit`` characters that, unless it is empty, follows a rule.
+
+    ``mismatch`` is the message for a text that does not match the schema's ``pattern``.
+    """
 
     def take(value: object) -> str:
         if not isinstance(value, str) or len(value) > limit:
             raise InvalidField(f"must be text of at most {limit} characters", value=value, remedy=_in_quotes(value))
         return rule(value) if value else value
 
-    return Check(take, {"type": "string", "maxLength": limit, **schema})
+    pattern = schema.get("pattern")
+    format_rule = _pattern_rule(pattern, mismatch) if pattern and mismatch else None
+    return Check(take, {"type": "string", "maxLength": limit, **schema}, format_rule=format_rule)
 
 
-identifier = text(rule=functools.partial(check_id, field=""), maxLength=63, pattern=f"^{ID_PATTERN}$")
+def _pattern_rule(pattern: str, message: str) -> Rule:
+    return Rule(f"self.matches(r'{pattern}')", message)
+
+
+identifier = text(
+    rule=functools.partial(check_id, field=""),
+    maxLength=63,
+    pattern=f"^{ID_PATTERN}$",
+    mismatch="is not an id: use 1 to 63 lower-case letters, digits or '-', and begin and end with a letter or digit",
+)
 """Takes an id by the grammar of ids."""
 
-key_identifier = text(rule=functools.partial(check_key_id, field=""), maxLength=32, pattern=f"^{KEY_ID_PATTERN}$")
+key_identifier = text(
+    rule=functools.partial(check_key_id, field=""),
+    maxLength=32,
+    pattern=f"^{KEY_ID_PATTERN}$",
+    mismatch="is not a key id: use 32 lower-case hex digits",
+)
 """Takes the id of a key."""
 
-content_identifier = text(rule=functools.partial(check_hash, field=""), maxLength=64, pattern=f"^{HASH_PATTERN}$")
+content_identifier = text(
+    rule=functools.partial(check_hash, field=""),
+    maxLength=64,
+    pattern=f"^{HASH_PATTERN}$",
+    mismatch="is not a content id: use 64 lower-case hex digits",
+)
 """Takes the id of content, its BLAKE3."""
 
 moment = text(64, maxLength=40, format="date-time")
@@ -394,7 +420,7 @@ def matching(pattern: str, message: str, remedy: str, /, *, limit: int = 253, **
             raise InvalidField(message, value=value, remedy=remedy)
         return value
 
-    return text(limit, rule, **{"pattern": f"^{pattern}$", **schema})
+    return text(limit, rule, mismatch=f"{message}: {remedy}", **{"pattern": f"^{pattern}$", **schema})
 
 
 def secretive(check: Check) -> Check:
@@ -491,7 +517,7 @@ def duration(minimum: str, maximum: str, *, or_none: bool = False) -> Check:
         "message": f"must lie between {minimum} and {maximum}{also.replace(' or', ', or be')}",
     }
     schema = {"type": "string", "minLength": 2, "maxLength": 32, "pattern": _PATTERN_OF_DURATIONS}
-    return Check(take, {**schema, "x-kubernetes-validations": [rule]})
+    return Check(take, {**schema, "x-kubernetes-validations": [rule]}, format_rule=DURATION_FORMAT)
 
 
 def _quantity(value: object) -> str:
@@ -504,7 +530,8 @@ def _quantity(value: object) -> str:
 
 
 _PATTERN_OF_SIZES = r"^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$"
-quantity = Check(_quantity, {"type": "string", "maxLength": 24, "pattern": _PATTERN_OF_SIZES})
+SIZE_FORMAT = _pattern_rule(_PATTERN_OF_SIZES, "is not a size: use a number with a unit, such as 10Gi or 500M")
+quantity = Check(_quantity, {"type": "string", "maxLength": 24, "pattern": _PATTERN_OF_SIZES}, format_rule=SIZE_FORMAT)
 """Takes a Kubernetes quantity such as ``10Gi``; it stays text."""
 
 
@@ -527,6 +554,9 @@ _DURATION = re.compile("".join(f"(?:([0-9]{{1,6}}{fraction}){unit})?" for unit, 
 # An API server neither looks ahead nor needs to.
 _FOR_SERVERS = "".join(f"([0-9]{{1,6}}{fraction}{unit})?" for unit, fraction in _PARTS)
 _PATTERN_OF_DURATIONS = f"^{_FOR_SERVERS}$".replace("(?!s)", "").replace("(?:", "(")
+DURATION_FORMAT = _pattern_rule(
+    _PATTERN_OF_DURATIONS, "is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms"
+)
 _SPELLINGS = {
     "d": "d|days?",
     "h": "h|hrs?|hours?",

@@ -5,7 +5,18 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from agentworld_core.dataclass import dataclass
-from agentworld_core.manifests.fields import Check, choice, integer, items, labels, mapping, passed_on, section, text
+from agentworld_core.manifests.fields import (
+    Check,
+    Rule,
+    choice,
+    integer,
+    items,
+    labels,
+    mapping,
+    passed_on,
+    section,
+    text,
+)
 
 _amounts = passed_on(
     Check(
@@ -16,8 +27,20 @@ _amounts = passed_on(
             "maxLength": 32,
             "pattern": r"^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$",
         },
+        # Older API servers ignore the maxLength of an int-or-string when they estimate the cost of a rule, so a regular
+        # expression would exceed the budget.
+        format_rule=Rule(
+            "type(self) == int || (isQuantity(self) && !self.startsWith('-'))",
+            "is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi for memory",
+        ),
     ),
     maxProperties=16,
+)
+_variable_name = text(
+    128,
+    minLength=1,
+    pattern="^[A-Za-z_][A-Za-z0-9_]*$",
+    mismatch="is not a variable name: use letters, digits and '_', and do not begin with a digit",
 )
 Label = Annotated[str, text(316, minLength=1)]
 Texts = Annotated[tuple[str, ...], items(text(63), 32)]
@@ -36,7 +59,7 @@ class Resources:
 class Variable:
     """An environment variable."""
 
-    name: Annotated[str, text(128, minLength=1, pattern="^[A-Za-z_][A-Za-z0-9_]*$")]  #: Name of the variable.
+    name: Annotated[str, _variable_name]  #: Name of the variable.
     value: Annotated[str, text(4096)] = ""  #: Its value.
 
 

@@ -26,6 +26,17 @@ from agentworld_core.manifests.kubernetes import Affinity, Resources, SpreadCons
 
 _own_labels = labels("agentworld.dev/", "app.kubernetes.io/")
 _own_annotations = object_annotations("agentworld.dev/")
+_repository = text(
+    512,
+    maxLength=255,
+    pattern="^[a-zA-Z0-9][a-zA-Z0-9._:/-]*$",
+    mismatch="is not an image repository: use letters, digits and . _ : / -, such as registry.example.com/node",
+)
+_tag = text(
+    128,
+    pattern="^[A-Za-z0-9_][A-Za-z0-9._-]*$",
+    mismatch="is not an image tag: use letters, digits and . _ -, and do not begin with . or -",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,16 +51,16 @@ class ImageSpec:
     """Which container image the nodes run; an empty repository means the one the operator was started with."""
 
     #: Repository, with registry when it is not the default one.
-    repository: Annotated[str, text(512, maxLength=255, pattern="^[a-zA-Z0-9][a-zA-Z0-9._:/-]*$")] = ""
+    repository: Annotated[str, _repository] = ""
     #: Tag; not used when a digest is given.
-    tag: Annotated[str, text(128, pattern="^[A-Za-z0-9_][A-Za-z0-9._-]*$")] = ""
+    tag: Annotated[str, _tag] = ""
     #: Digest; it wins over the tag.
     digest: Annotated[
         str,
         matching(
             ".*:.*",
             "is not a digest",
-            "use algorithm:hex, such as sha256:…",
+            "use sha256: followed by 64 lower-case hex digits",
             maxLength=71,
             pattern="^sha256:[0-9a-f]{64}$",
         ),

@@ -85,7 +85,14 @@ class ModuleSpec:
 
     module_id: Annotated[str, identifier]  #: Id of the module, as in its manifest.
     #: Version of the module, as in its manifest, such as 1.0.0.
-    version: Annotated[str, text(32, pattern="^[0-9A-Za-z][0-9A-Za-z.+-]*$")]
+    version: Annotated[
+        str,
+        text(
+            32,
+            pattern="^[0-9A-Za-z][0-9A-Za-z.+-]*$",
+            mismatch="is not a version: use letters, digits and . + -, such as 1.0.0",
+        ),
+    ]
     artifact: ArtifactSpec  #: Where its WebAssembly code comes from.
 
 

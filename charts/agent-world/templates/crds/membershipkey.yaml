@@ -95,8 +95,10 @@ spec:
                 description: Name of the World in this namespace. Immutable.
                 type: string
                 maxLength: 63
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                 x-kubernetes-validations:
+                - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                  message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
+                    or digit'
                 - rule: self == oldSelf
                   message: 'a MembershipKey cannot move to another World: make a new one there'
               purpose:
@@ -113,8 +115,10 @@ spec:
                 description: Name of the Validator that signs with it; required for purpose Validator. Immutable.
                 type: string
                 maxLength: 63
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
                 x-kubernetes-validations:
+                - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                  message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
+                    or digit'
                 - rule: self == oldSelf
                   message: 'a key cannot be handed to another validator: make another MembershipKey instead'
               algorithm:
@@ -148,10 +152,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('87600h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('87600h'))
                       message: must lie between 1s and 87600h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   overlap:
                     description: 'How long the old key is still trusted after the new one signs. Without effect for purpose
                       Governance: there the old key ends when the new one begins to count. A duration such as 500ms, 15s,
@@ -159,10 +165,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('8760h'))
                       message: must lie between 1s and 8760h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 24h
                   suspend:
                     description: Stop the regular rotation.
@@ -178,17 +186,23 @@ spec:
                         description: When it opens, in UTC, such as 01:30.
                         type: string
                         maxLength: 5
-                        pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
+                          message: 'is not a time of day: write hours and minutes in UTC, such as 01:30'
                       end:
                         description: When it closes, in UTC, such as 05:00.
                         type: string
                         maxLength: 5
-                        pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
+                          message: 'is not a time of day: write hours and minutes in UTC, such as 01:30'
                     x-kubernetes-validations:
                     - rule: self.start != self.end
                       message: 'start and end are the same: the window would never be open'
                 x-kubernetes-validations:
-                - rule: '!has(self.interval) || duration(self.interval) >= duration(self.overlap) + duration(self.overlap)'
+                - rule: (has(self.interval) && (self.interval == '' || !self.interval.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                    || (has(self.overlap) && (self.overlap == '' || !self.overlap.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                    || (!has(self.interval) || duration(self.interval) >= duration(self.overlap) + duration(self.overlap))
                   message: 'interval must be at least twice overlap: a key has to retire before the next rotation'
                 default: {}
               secretRef:
@@ -205,14 +219,18 @@ spec:
                     description: Key of the PEM in the Secret.
                     type: string
                     maxLength: 253
-                    pattern: ^[-._a-zA-Z0-9]+$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                      message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                     default: private.pem
               publicKey:
                 description: Public key of a governance key whose private half is kept outside of the cluster, 64 hex digits
                   as `agentworld keys show` prints them. What it has to sign waits in the ConfigMap <world>-unsigned.
                 type: string
                 maxLength: 64
-                pattern: ^[0-9a-f]{64}$
+                x-kubernetes-validations:
+                - rule: self.matches(r'^[0-9a-f]{64}$')
+                  message: 'is not a public key: write the 64 hex digits that `agentworld keys show FILE` prints'
               revoked:
                 description: 'Edit it to revoke: ids of keys that must not be trusted any more. Entries cannot be changed
                   or removed.'
@@ -229,7 +247,9 @@ spec:
                       description: Id of the key, as in status.keys.
                       type: string
                       maxLength: 32
-                      pattern: ^[0-9a-f]{32}$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^[0-9a-f]{32}$')
+                        message: 'is not a key id: use 32 lower-case hex digits'
                     reason:
                       description: Why, for people and for the record.
                       type: string

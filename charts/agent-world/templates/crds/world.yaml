@@ -117,7 +117,10 @@ spec:
                   Immutable.
                 type: string
                 maxLength: 63
-                pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                x-kubernetes-validations:
+                - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                  message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a letter
+                    or digit'
               image:
                 description: Image of the node pods; each part that is absent is the one the operator was installed with.
                 type: object
@@ -126,17 +129,23 @@ spec:
                     description: Repository, with registry when it is not the default one.
                     type: string
                     maxLength: 255
-                    pattern: ^[a-zA-Z0-9][a-zA-Z0-9._:/-]*$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[a-zA-Z0-9][a-zA-Z0-9._:/-]*$')
+                      message: 'is not an image repository: use letters, digits and . _ : / -, such as registry.example.com/node'
                   tag:
                     description: Tag; not used when a digest is given.
                     type: string
                     maxLength: 128
-                    pattern: ^[A-Za-z0-9_][A-Za-z0-9._-]*$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[A-Za-z0-9_][A-Za-z0-9._-]*$')
+                      message: 'is not an image tag: use letters, digits and . _ -, and do not begin with . or -'
                   digest:
                     description: Digest; it wins over the tag.
                     type: string
                     maxLength: 71
-                    pattern: ^sha256:[0-9a-f]{64}$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^sha256:[0-9a-f]{64}$')
+                      message: 'is not a digest: use sha256: followed by 64 lower-case hex digits'
                   pullPolicy:
                     description: When the image is pulled.
                     type: string
@@ -181,12 +190,17 @@ spec:
                           description: Id of the module, as in its manifest.
                           type: string
                           maxLength: 63
-                          pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                          x-kubernetes-validations:
+                          - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                            message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with
+                              a letter or digit'
                         version:
                           description: Version of the module, as in its manifest, such as 1.0.0.
                           type: string
                           maxLength: 32
-                          pattern: ^[0-9A-Za-z][0-9A-Za-z.+-]*$
+                          x-kubernetes-validations:
+                          - rule: self.matches(r'^[0-9A-Za-z][0-9A-Za-z.+-]*$')
+                            message: 'is not a version: use letters, digits and . + -, such as 1.0.0'
                         artifact:
                           description: Where its WebAssembly code comes from.
                           type: object
@@ -205,13 +219,17 @@ spec:
                                   description: Key in binaryData, as kubectl create configmap --from-file puts it.
                                   type: string
                                   maxLength: 253
-                                  pattern: ^[-._a-zA-Z0-9]+$
+                                  x-kubernetes-validations:
+                                  - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                                    message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                             blob:
                               description: 'Content id (BLAKE3, 64 hex digits), which is looked for in the ConfigMaps of this
                                 namespace with the label agentworld.dev/artifact: "true".'
                               type: string
                               maxLength: 64
-                              pattern: ^[0-9a-f]{64}$
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[0-9a-f]{64}$')
+                                message: 'is not a content id: use 64 lower-case hex digits'
                           x-kubernetes-validations:
                           - rule: has(self.configMapKeyRef) != has(self.blob)
                             message: 'name exactly one source: configMapKeyRef or blob'
@@ -222,10 +240,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) == duration('0s') || duration(self) >= duration('100ms') && duration(self) <= duration('24h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) == duration('0s') || duration(self) >= duration('100ms') && duration(self) <= duration('24h'))
                       message: must lie between 100ms and 24h, or be 0s
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   state:
                     description: 'State to begin with: what another world had at a height, in the file that agentworld fork
                       makes. The worldId must be another one. Agents keep their keys.'
@@ -245,13 +265,17 @@ spec:
                             description: Key in binaryData, as kubectl create configmap --from-file puts it.
                             type: string
                             maxLength: 253
-                            pattern: ^[-._a-zA-Z0-9]+$
+                            x-kubernetes-validations:
+                            - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                              message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                       blob:
                         description: 'Content id (BLAKE3, 64 hex digits), which is looked for in the ConfigMaps of this namespace
                           with the label agentworld.dev/artifact: "true".'
                         type: string
                         maxLength: 64
-                        pattern: ^[0-9a-f]{64}$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^[0-9a-f]{64}$')
+                          message: 'is not a content id: use 64 lower-case hex digits'
                     x-kubernetes-validations:
                     - rule: has(self.configMapKeyRef) != has(self.blob)
                       message: 'name exactly one source: configMapKeyRef or blob'
@@ -298,7 +322,9 @@ spec:
                       its keys, shows its card and waits.
                     type: string
                     maxLength: 64
-                    pattern: ^[0-9a-f]{64}$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[0-9a-f]{64}$')
+                      message: 'is not a content id: use 64 lower-case hex digits'
                   peers:
                     description: Addresses (host:port) of nodes of that world, to begin with. Its members are found without
                       them from then on.
@@ -308,7 +334,9 @@ spec:
                     items:
                       type: string
                       maxLength: 240
-                      pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$')
+                        message: 'is not an address: use host:port or [ipv6]:port'
                   addresses:
                     description: 'Where the other parties reach the validators of this one (host:port): the first is that
                       of <world>-0, and so on. A validator without one has to reach a quorum of the others.'
@@ -318,7 +346,9 @@ spec:
                     items:
                       type: string
                       maxLength: 240
-                      pattern: ^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^([A-Za-z0-9]([-.A-Za-z0-9]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$')
+                        message: 'is not an address: use host:port or [ipv6]:port'
                   service:
                     description: On Kubernetes, the Service of each validator, to which its address is to lead. A validator
                       without an address gets that of its load balancer.
@@ -368,7 +398,10 @@ spec:
                               - type: integer
                               - type: string
                               maxLength: 32
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                              x-kubernetes-validations:
+                              - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                                message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
+                                  for memory'
                           limits:
                             description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
                             type: object
@@ -379,7 +412,10 @@ spec:
                               - type: integer
                               - type: string
                               maxLength: 32
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                              x-kubernetes-validations:
+                              - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                                message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
+                                  for memory'
                         default:
                           requests:
                             cpu: 100m
@@ -403,7 +439,9 @@ spec:
                               type: string
                               maxLength: 128
                               minLength: 1
-                              pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
+                                message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                             value:
                               description: Its value.
                               type: string
@@ -1234,14 +1272,18 @@ spec:
                               was refused can be taken back.
                             type: string
                             maxLength: 24
-                            pattern: ^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                            x-kubernetes-validations:
+                            - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                              message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                             default: 10Gi
                           maxSize:
                             description: Size up to which the operator enlarges the volume by itself, by half each time that
                               it is four fifths full. The storage class has to allow expansion. Never when absent.
                             type: string
                             maxLength: 24
-                            pattern: ^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                            x-kubernetes-validations:
+                            - rule: self.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')
+                              message: 'is not a size: use a number with a unit, such as 10Gi or 500M'
                           storageClassName:
                             description: Storage class of the volume; the default class of the cluster when absent. Fixed
                               once the volume is there.
@@ -1270,7 +1312,9 @@ spec:
                               type: string
                               maxLength: 4096
                         x-kubernetes-validations:
-                        - rule: '!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0'
+                        - rule: (has(self.maxSize) && (self.maxSize == '' || !self.maxSize.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+                            || (has(self.size) && (self.size == '' || !self.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+                            || (!has(self.maxSize) || quantity(self.maxSize).compareTo(quantity(self.size)) >= 0)
                           message: 'maxSize is less than size: raise it, or leave it out'
                           fieldPath: .maxSize
                         default: {}
@@ -1293,10 +1337,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('10ms') && duration(self) <= duration('1h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('10ms') && duration(self) <= duration('1h'))
                       message: must lie between 10ms and 1h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                   maxActions:
                     description: Most actions in a block. Fixed by the genesis, 4096 in a new world.
                     type: integer
@@ -1343,10 +1389,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('0s') && duration(self) <= duration('24h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('0s') && duration(self) <= duration('24h'))
                       message: must lie between 0s and 24h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 10m
                   verificationWorkers:
                     description: Threads of a node that check signatures; one for each core, up to eight, when absent.
@@ -1372,10 +1420,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('1h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('1h'))
                       message: must lie between 1s and 1h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 15s
                   renewDeadline:
                     description: How long the writer tries to show that it is there before it stops writing. A duration such
@@ -1383,26 +1433,34 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('500ms') && duration(self) <= duration('1h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('500ms') && duration(self) <= duration('1h'))
                       message: must lie between 500ms and 1h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 10s
                   retryPeriod:
                     description: Pause between two tries. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('100ms') && duration(self) <= duration('1h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('100ms') && duration(self) <= duration('1h'))
                       message: must lie between 100ms and 1h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 2s
                 x-kubernetes-validations:
-                - rule: duration(self.leaseDuration) > duration(self.renewDeadline)
+                - rule: (has(self.leaseDuration) && (self.leaseDuration == '' || !self.leaseDuration.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                    || (has(self.renewDeadline) && (self.renewDeadline == '' || !self.renewDeadline.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                    || (duration(self.leaseDuration) > duration(self.renewDeadline))
                   message: 'leaseDuration must be longer than renewDeadline: the writer has to stop before another node may
                     take over'
-                - rule: '[duration(self.renewDeadline) - duration(self.retryPeriod)].all(d, d + d + d + d + d > duration(self.retryPeriod))'
+                - rule: (has(self.renewDeadline) && (self.renewDeadline == '' || !self.renewDeadline.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                    || (has(self.retryPeriod) && (self.retryPeriod == '' || !self.retryPeriod.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                    || ([duration(self.renewDeadline) - duration(self.retryPeriod)].all(d, d + d + d + d + d > duration(self.retryPeriod)))
                   message: 'renewDeadline must be longer than 1.2 times retryPeriod: the writer needs a second try before
                     it gives up'
                 default:
@@ -1458,8 +1516,10 @@ spec:
                         description: Name of the bucket.
                         type: string
                         maxLength: 63
-                        pattern: ^[a-z0-9][a-z0-9.-]*[a-z0-9]$
                         minLength: 3
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^[a-z0-9][a-z0-9.-]*[a-z0-9]$')
+                          message: 'is not the name of a bucket: use 3 to 63 of a-z 0-9 - .'
                       endpoint:
                         description: URL of the object store; that of the region at AWS when absent.
                         type: string
@@ -1515,7 +1575,9 @@ spec:
                     items:
                       type: string
                       maxLength: 62
-                      pattern: ^age1[0-9a-z]{58}$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^age1[0-9a-z]{58}$')
+                        message: 'is not an age recipient: use the public key that age-keygen prints, which begins with age1'
               restore:
                 description: 'Begin with the copy of a lost world in a bucket. It counts until the world is initialized and
                   is ignored after that, so it may stay: applied to a new cluster, the same manifest brings the world back.
@@ -1533,8 +1595,10 @@ spec:
                         description: Name of the bucket.
                         type: string
                         maxLength: 63
-                        pattern: ^[a-z0-9][a-z0-9.-]*[a-z0-9]$
                         minLength: 3
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^[a-z0-9][a-z0-9.-]*[a-z0-9]$')
+                          message: 'is not the name of a bucket: use 3 to 63 of a-z 0-9 - .'
                       endpoint:
                         description: URL of the object store; that of the region at AWS when absent.
                         type: string
@@ -1581,7 +1645,9 @@ spec:
                           puts it.
                         type: string
                         maxLength: 253
-                        pattern: ^[-._a-zA-Z0-9]+$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                          message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                         default: key.txt
                   height:
                     description: Go back to this block; the newest when absent. Later ones are left out for good, so the world
@@ -1596,7 +1662,9 @@ spec:
                       is.'
                     type: string
                     maxLength: 64
-                    pattern: ^[0-9a-f]{64}$
+                    x-kubernetes-validations:
+                    - rule: self.matches(r'^[0-9a-f]{64}$')
+                      message: 'is not a content id: use 64 lower-case hex digits'
                   newKeys:
                     description: Where too few validators have their keys for a quorum, give all of them new ones. The World
                       then waits until the holders of the governance keys have signed the list of members that names them.
@@ -1656,7 +1724,10 @@ spec:
                               - type: integer
                               - type: string
                               maxLength: 32
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                              x-kubernetes-validations:
+                              - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                                message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
+                                  for memory'
                           limits:
                             description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
                             type: object
@@ -1667,7 +1738,10 @@ spec:
                               - type: integer
                               - type: string
                               maxLength: 32
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                              x-kubernetes-validations:
+                              - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                                message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
+                                  for memory'
                         default:
                           requests:
                             cpu: 100m
@@ -1691,7 +1765,9 @@ spec:
                               type: string
                               maxLength: 128
                               minLength: 1
-                              pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
+                                message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                             value:
                               description: Its value.
                               type: string
@@ -2551,7 +2627,9 @@ spec:
                     items:
                       type: string
                       maxLength: 253
-                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                        message: 'is not the name of a host: use a-z 0-9 - . without a port'
                 default: {}
               observers:
                 description: Nodes that follow and verify the world without a vote.
@@ -2619,7 +2697,10 @@ spec:
                               - type: integer
                               - type: string
                               maxLength: 32
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                              x-kubernetes-validations:
+                              - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                                message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
+                                  for memory'
                           limits:
                             description: 'What may be used at most, such as cpu: 2 and memory: 1Gi.'
                             type: object
@@ -2630,7 +2711,10 @@ spec:
                               - type: integer
                               - type: string
                               maxLength: 32
-                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
+                              x-kubernetes-validations:
+                              - rule: type(self) == int || (isQuantity(self) && !self.startsWith('-'))
+                                message: 'is not a quantity: use a number with an optional unit, such as 500m for CPU or 1Gi
+                                  for memory'
                         default:
                           requests:
                             cpu: 100m
@@ -2654,7 +2738,9 @@ spec:
                               type: string
                               maxLength: 128
                               minLength: 1
-                              pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                              x-kubernetes-validations:
+                              - rule: self.matches(r'^[A-Za-z_][A-Za-z0-9_]*$')
+                                message: 'is not a variable name: use letters, digits and ''_'', and do not begin with a digit'
                             value:
                               description: Its value.
                               type: string
@@ -3496,10 +3582,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('24h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
                       message: must lie between 1s and 24h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 5m
                   networkPolicy:
                     description: Make NetworkPolicies that let in only what a node needs.
@@ -3531,20 +3619,24 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('24h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
                       message: must lie between 1s and 24h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 30s
                   reconcileInterval:
                     description: How often nodes compare which keys are revoked. A duration such as 500ms, 15s, 1m30s or 24h.
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('24h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
                       message: must lie between 1s and 24h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 60s
                   autoRevokeMissingKeys:
                     description: Unused. A node always takes over a revocation that proves itself.
@@ -3575,10 +3667,12 @@ spec:
                         type: string
                         minLength: 2
                         maxLength: 32
-                        pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                         x-kubernetes-validations:
-                        - rule: duration(self) >= duration('0s') && duration(self) <= duration('24h')
+                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                            || (duration(self) >= duration('0s') && duration(self) <= duration('24h'))
                           message: must lie between 0s and 24h
+                        - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                          message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 60s
                     default: {}
                   delivery:
@@ -3606,20 +3700,24 @@ spec:
                         type: string
                         minLength: 2
                         maxLength: 32
-                        pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                         x-kubernetes-validations:
-                        - rule: duration(self) >= duration('100ms') && duration(self) <= duration('1h')
+                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                            || (duration(self) >= duration('100ms') && duration(self) <= duration('1h'))
                           message: must lie between 100ms and 1h
+                        - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                          message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5s
                       maxBackoff:
                         description: Longest pause between two tries. A duration such as 500ms, 15s, 1m30s or 24h.
                         type: string
                         minLength: 2
                         maxLength: 32
-                        pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                         x-kubernetes-validations:
-                        - rule: duration(self) >= duration('100ms') && duration(self) <= duration('24h')
+                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                            || (duration(self) >= duration('100ms') && duration(self) <= duration('24h'))
                           message: must lie between 100ms and 24h
+                        - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                          message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                         default: 5m
                       timeout:
                         description: How long a sink may take to answer; 10s when absent. A duration such as 500ms, 15s, 1m30s
@@ -3627,10 +3725,12 @@ spec:
                         type: string
                         minLength: 2
                         maxLength: 32
-                        pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                         x-kubernetes-validations:
-                        - rule: duration(self) >= duration('1s') && duration(self) <= duration('5m')
+                        - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                            || (duration(self) >= duration('1s') && duration(self) <= duration('5m'))
                           message: must lie between 1s and 5m
+                        - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                          message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                       sinks:
                         description: Where alerts go; the log of each node when empty.
                         type: array
@@ -3673,7 +3773,9 @@ spec:
                                       description: Entry of the Secret that holds it.
                                       type: string
                                       maxLength: 253
-                                      pattern: ^[-._a-zA-Z0-9]+$
+                                      x-kubernetes-validations:
+                                      - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                                        message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                                       default: token
                             alertmanager:
                               description: A Prometheus Alertmanager (API v2), by its address without /api/v2/alerts. The
@@ -3702,14 +3804,18 @@ spec:
                                       description: Entry of the Secret that holds it.
                                       type: string
                                       maxLength: 253
-                                      pattern: ^[-._a-zA-Z0-9]+$
+                                      x-kubernetes-validations:
+                                      - rule: self.matches(r'^[-._a-zA-Z0-9]+$')
+                                        message: 'is not the name of an entry: use a-z A-Z 0-9 - . _'
                                       default: token
                           x-kubernetes-validations:
                           - rule: '[has(self.log), has(self.event), has(self.webhook), has(self.alertmanager)].filter(x, x).size()
                               == 1'
                             message: 'a sink is exactly one of `log: {}`, `event: {}`, webhook and alertmanager'
                     x-kubernetes-validations:
-                    - rule: duration(self.backoff) <= duration(self.maxBackoff)
+                    - rule: (has(self.backoff) && (self.backoff == '' || !self.backoff.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                        || (has(self.maxBackoff) && (self.maxBackoff == '' || !self.maxBackoff.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')))
+                        || (duration(self.backoff) <= duration(self.maxBackoff))
                       message: backoff must not be longer than maxBackoff
                     default:
                       maxPending: 256
@@ -3727,10 +3833,12 @@ spec:
                     type: string
                     minLength: 2
                     maxLength: 32
-                    pattern: ^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$
                     x-kubernetes-validations:
-                    - rule: duration(self) >= duration('1s') && duration(self) <= duration('24h')
+                    - rule: (self == '' || !self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$'))
+                        || (duration(self) >= duration('1s') && duration(self) <= duration('24h'))
                       message: must lie between 1s and 24h
+                    - rule: self.matches(r'^([0-9]{1,6}(\.[0-9]{1,3})?h)?([0-9]{1,6}(\.[0-9]{1,3})?m)?([0-9]{1,6}(\.[0-9]{1,3})?s)?([0-9]{1,6}ms)?$')
+                      message: 'is not a duration: use h, m, s or ms in this order, such as 720h (30 days), 1m30s or 500ms'
                     default: 60s
                   maxPerRun:
                     description: Most dead letters of a node in one run.
@@ -3769,7 +3877,10 @@ spec:
                     items:
                       type: string
                       maxLength: 63
-                      pattern: ^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$
+                      x-kubernetes-validations:
+                      - rule: self.matches(r'^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
+                        message: 'is not an id: use 1 to 63 lower-case letters, digits or ''-'', and begin and end with a
+                          letter or digit'
                   threshold:
                     description: How many of them must sign.
                     type: integer
@@ -3813,12 +3924,16 @@ spec:
                         description: When it opens, in UTC, such as 01:30.
                         type: string
                         maxLength: 5
-                        pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
+                          message: 'is not a time of day: write hours and minutes in UTC, such as 01:30'
                       end:
                         description: When it closes, in UTC, such as 05:00.
                         type: string
                         maxLength: 5
-                        pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                        x-kubernetes-validations:
+                        - rule: self.matches(r'^([01][0-9]|2[0-3]):[0-5][0-9]$')
+                          message: 'is not a time of day: write hours and minutes in UTC, such as 01:30'
                     x-kubernetes-validations:
                     - rule: self.start != self.end
                       message: 'start and end are the same: the window would never be open'
@@ -4511,9 +4626,10 @@ spec:
         - rule: '!has(self.spec.join) || !has(self.spec.restore) || !(has(self.spec.restore.height) || self.spec.restore.newKeys)'
           message: 'one party cannot take the world back to a height or give it new keys: remove that from spec.restore'
           fieldPath: .spec.join
-        - rule: (has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
+        - rule: (has(self.spec.validators.template.storage.size) && (self.spec.validators.template.storage.size == '' || !self.spec.validators.template.storage.size.matches(r'^[1-9][0-9]{0,14}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$')))
+            || ((has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Degraded'
             && c.status == 'True')) || quantity(self.spec.validators.template.storage.size).compareTo(quantity(oldSelf.spec.validators.template.storage.size))
-            >= 0
+            >= 0)
           message: 'a volume cannot shrink: keep the size or make it larger'
           fieldPath: .spec.validators.template.storage.size
         - rule: '(has(oldSelf.status) && has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == ''Degraded''
