@@ -25,7 +25,7 @@ MAX_WAITS = 16
 
 # The reasons that mean a wait, by type and status of the condition. Moving is a wait whenever it is False.
 _WAIT_REASONS = {
-    (reasons.INITIALIZED, FALSE): (reasons.STARTING,),
+    (reasons.INITIALIZED, FALSE): (reasons.STARTING, reasons.WAITING_FOR_GENESIS),
     (reasons.READY, FALSE): (reasons.STARTING,),
     (reasons.PROGRESSING, TRUE): (
         reasons.STARTING,
@@ -85,13 +85,21 @@ def _select_waits(now: Situation, findings: Sequence[Condition]) -> list[Conditi
         return []  # everything waits, and the cause is reported already
     waits = [finding for finding in findings if finding.reason in _WAIT_REASONS.get((finding.type, finding.status), ())]
     if not now.genesis_hash:
-        return [wait for wait in waits if wait.type == reasons.INITIALIZED and not spec.paused]
+        # A party waits for people until they have told it which genesis to fetch, and from which peers.
+        needs_invitation = spec.join is not None and not (spec.join.genesis_hash and spec.join.peers)
+        if spec.paused or needs_invitation:
+            return []
+        return [wait for wait in waits if wait.type == reasons.INITIALIZED]
     stalls = [finding for finding in findings if (finding.type, finding.status) == (reasons.MOVING, FALSE)]
     if spec.paused:
         return stalls
-    if now.unsigned or any(finding.reason == reasons.NOT_ADMITTED for finding in findings):
+    is_admitted = all(finding.reason != reasons.NOT_ADMITTED for finding in findings)
+    if now.unsigned or not is_admitted:
         # Changes of members and keys wait behind a document that people have yet to sign, which may take days.
-        unrelated = (reasons.ROLLING, reasons.WRITER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED)
+        unrelated = [reasons.ROLLING, reasons.WRITER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED]
+        if now.topology.party and is_admitted:
+            # The other parties co-sign these automatically, so another party's draft must not suspend their deadline.
+            unrelated += [reasons.ROTATION, reasons.REPLACED_FIRST, reasons.REVOCATION_STALLED]
         waits = [wait for wait in waits if wait.type == reasons.READY or wait.reason in unrelated]
     if reasons.NODES_NOT_READY in faults:
         # These waits only repeat that a validator is away.

@@ -292,6 +292,7 @@ _HAD_QUORUM = (
     # From mark_unobserved.
     reasons.INVALID_SPEC,
     reasons.SUPERVISOR_FAILED,
+    reasons.RECONCILE_FAILED,
 )
 """Reasons of QuorumAvailable once enough validators could vote."""
 
@@ -567,7 +568,8 @@ def _proposals(now: Situation) -> Iterator[Condition]:
             commands = f"`agentworld proposal show {number}`, then `{now.how_to_govern('approve', number)}`"
             step = f"waits for the approval of this party. Next: {commands}"
         else:
-            step = f"waits for the approval of {listing(missing)}. This party has signed it"
+            needed = max(1, now.directory.governance_threshold - (len(governing) - len(missing)))
+            step = f"waits for the approval of {needed} of {listing(missing)}. This party has signed it"
         sentences.append(f"proposal {number} {step}")
     if sentences and now.topology.party in governing.values():
         yield false(reasons.PROGRESSING, reasons.PROPOSAL_OPEN, _joined(sentences))

@@ -13,9 +13,11 @@ import pytest
 from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import RULES
+from agentworld_node.local.supervisor import Supervisor
 from agentworld_operator.reconcile.world import has_news
 from tests.unit.node.local.fakes import FakeProcess, OneMachine, declared, world
 from tests.unit.operator.harness import Harness, running
+from tests.unit.operator.parties import with_card
 
 FIVE_MINUTES_MS = 300_000
 HEALTHY = ("False", "AsExpected")
@@ -236,3 +238,34 @@ async def test_validators_that_lack_their_quorum_during_a_restart_are_no_fault()
     harness.nodes.step()
     await harness.once()
     assert (condition(harness, "QuorumAvailable"), condition(harness, "Degraded")) == (("False", "Restarting"), HEALTHY)
+
+
+# The passes that cannot poll, and the wait before the genesis
+
+
+async def test_a_supervisor_whose_pass_fails_does_not_vouch_for_the_nodes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine, supervisor = OneMachine(tmp_path, declared(world(4))), Supervisor(tmp_path)
+    supervisor._declared, supervisor.state = machine.declared, await machine.settle()
+
+    async def fail() -> None:
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr(machine.driver, "run_once", fail)
+    await supervisor._pass(machine.driver, machine.fleet)
+    statuses = {row["type"]: row["status"] for row in supervisor.state.conditions}
+    assert {statuses[kind] for kind in (*OBSERVED, "Ready", "QuorumAvailable")} == {"Unknown"}
+
+
+async def test_a_genesis_that_the_peers_do_not_deliver_is_overdue() -> None:
+    harness = await with_card()
+    harness.now_ms += FIVE_MINUTES_MS
+    await harness.once()
+    assert condition(harness, "Degraded") == HEALTHY, "people exchange the cards, which has no deadline"
+    harness.apply("World", "aurora", join={"genesisHash": "ab" * 32, "peers": ["wrong.example:4300"]})
+    await harness.settle()
+    harness.now_ms += FIVE_MINUTES_MS
+    await harness.once()
+    assert condition(harness, "Degraded") == OVERDUE
+    assert "fetches the genesis from spec.join.peers" in message(harness, "Degraded")

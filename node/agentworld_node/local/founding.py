@@ -48,7 +48,6 @@ class Meeting:
         self._network = network
         self._home = home
         self._signers = governance_signers(home, topology)
-        serve_time(network)
 
     async def collect(self, draft: Draft, *, waits: Callable[[Draft], None]) -> Genesis:
         """Returns a genesis once enough founders have signed it, by ``agentworld join`` or in ``unsigned``."""
@@ -161,6 +160,7 @@ async def meeting(home: WorldFolder, topology: Topology, peers: Sequence[str]) -
     network = TlsNetwork(config, libp2p=lambda: False)
     own = [node.address for node in topology.members]
     network.set_peers([Peer("", (address,)) for address in peers if address not in own])
+    serve_time(network)
     await network.start()
     try:
         yield Meeting(network, home, topology)

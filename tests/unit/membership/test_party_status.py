@@ -55,7 +55,7 @@ async def test_a_wrong_clock_is_a_note(world: Shared, offsets_s: tuple[int, ...]
     ("proposal_state", "signers", "expected"),
     [
         ("shadowed", ["bo"], "`agentworld proposal show 7`, then `agentworld proposal approve 7`"),
-        ("shadowed", ["ada", "bo"], "approval of cy, di. This party has signed it"),
+        ("shadowed", ["ada", "bo"], "approval of 1 of cy, di. This party has signed it"),
         ("proposed", ["bo"], "`agentworld proposal shadow 7`"),
         ("approved", ["bo", "cy", "di"], "`agentworld proposal apply 7`"),
     ],

@@ -11,12 +11,14 @@ import pytest
 
 from agentworld_client.clock import unix_ms
 from agentworld_client.clock_skew import find_skews
-from agentworld_client.status import NodeStatus
+from agentworld_client.status import MemberSeen, NodeStatus
 from agentworld_client.submit import Agent
-from agentworld_core.errors import NotAvailable
+from agentworld_core.errors import NotAvailable, TimedOut
+from agentworld_node.cli.agents import _send
 from agentworld_node.cli.network import findings
+from agentworld_node.cli.output import Output
 from agentworld_node.sync import clocks
-from tests.unit.node.material import PARAMETERS, Material, signer
+from tests.unit.node.material import PARAMETERS, Material, registrations, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
 TEN_MINUTES_MS = 600_000
@@ -132,3 +134,19 @@ async def test_the_offset_of_a_peer_that_does_not_tell_its_time_is_unknown(world
     assert [member.clock_offset_ms is None for member in status.members] == [True, True, False]
     assert await diagnose(world) == []
     assert await register(world, "ada") == "committed"
+
+
+async def test_a_submit_that_times_out_names_the_clock() -> None:
+    """With two parties the gateway accepts the action, because it has only one peer's word."""
+    status = NodeStatus(node_id="v0", members=(MemberSeen(node_id="v1", clock_offset_ms=-TEN_MINUTES_MS),))
+    _, actions = registrations(1)
+
+    class Client:
+        async def submit(self, _actions: object, **_options: object) -> list[dict[str, str]]:
+            return [{"action_id": actions[0].action_id, "status": "pooled"}]
+
+        async def status(self) -> dict[str, object]:
+            return status.to_json()
+
+    with pytest.raises(TimedOut, match=r"this node \(v0\) is 10 minutes ahead of v1"):
+        await _send(Client(), actions, wait=True, output=Output.json)
