@@ -19,7 +19,7 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
 from agentworld_client.conditions import listing
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
-from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
+from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient, newest
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
@@ -338,10 +338,13 @@ def _receipt_row(receipt: dict[str, Any]) -> list[object]:
 @command(app)
 async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Output.table) -> Answer:
     """Show what a node knows of itself, its writer and its peers; and the whole world where it runs on this machine."""
-    async with GatewayClient(gateway) as client:
+    world = await world_behind(gateway)
+    # Loading a large data directory can take hours, so its progress is shown without retries.
+    is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
+    async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
         try:
             found = await client.status()
-        except GatewayUnreachable:
+        except (GatewayUnreachable, GatewayError):
             # Why a world does not come up is what its supervisor knows while no node answers.
             world = await world_behind(gateway)
             if world is not None and output is not Output.json:

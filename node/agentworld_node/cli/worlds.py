@@ -61,6 +61,7 @@ from agentworld_node.local.record import Lock, is_running, running_supervisor
 from agentworld_node.local.state import WorldState
 from agentworld_node.local.supervisor import OUT, Supervisor
 from agentworld_node.logs import LogFormatter
+from agentworld_node.storage.former import is_former, migration_notice
 
 log = logging.getLogger(__name__)
 
@@ -131,6 +132,7 @@ def up(
         return _preview(choice, port)
     if share and not filename and port is None and is_running(choice.folder):
         return asyncio.run(invite(choice.folder))
+    _print_applied((), _migration_notices(choice.folder))
     if not detach:
         asyncio.run(_supervise(choice, port, output, share=share))
         return None
@@ -148,10 +150,17 @@ def up(
 
 async def _started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
     """Returns the state of a world in the background once it runs, and what its supervisor remarks on the manifests."""
-    state = await until_running(choice.folder, process, choice.folder / OUT)
+    state = await until_running(
+        choice.folder, process, choice.folder / OUT, on_progress=lambda line: errors.print(line, markup=False)
+    )
     given = choice.reading.given if choice.files else ()
     applied = await ControlClient(running_supervisor(choice.folder)).apply(given, dry_run=True)
     return state, [*choice.reading.notices, *applied.notices]
+
+
+def _migration_notices(folder: Path) -> list[str]:
+    """Return a notice for each node whose data directory the next start will migrate."""
+    return [migration_notice(data) for data in sorted(folder.glob("nodes/*/data")) if is_former(data)]
 
 
 def _preview(choice: Choice, port: int | None) -> Answer:
@@ -161,7 +170,8 @@ def _preview(choice: Choice, port: int | None) -> Answer:
     applied = Supervisor(choice.folder, port=port).preview(reading.given, config_maps=reading.config_maps)
     what = "would go on with the world" if local_world(choice.folder) else "would make a new world"
     then = f"{what} in {choice.folder} (dry run)"
-    return _applied(applied.outcomes, [*reading.notices, *applied.notices], dry_run=True, then=then)
+    notices = [*reading.notices, *applied.notices, *_migration_notices(choice.folder)]
+    return _applied(applied.outcomes, notices, dry_run=True, then=then)
 
 
 class _LastingOutput(io.FileIO):

@@ -7,12 +7,13 @@ import dataclasses
 import re
 import shlex
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
 import aiohttp
 
+from agentworld_client.startup import round_progress
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_node.local.desired import Applied, Outcome
 from agentworld_node.local.invitations import Wish
@@ -93,6 +94,9 @@ STOP_SECONDS = 60.0
 PROBLEM_SECONDS = 30.0
 """How long the same problems may last before a change that was applied counts as failed."""
 
+MAX_LOADING_RESTARTS = 2
+"""A node that has crashed more often may never finish loading, so its progress no longer extends a deadline."""
+
 POLL_SECONDS = 0.2
 
 
@@ -102,14 +106,50 @@ class WorldFailed(AgentWorldError):
     code: ClassVar[str] = "world_failed"
 
 
-async def until_running(folder: Path, process: subprocess.Popen[bytes], out: Path) -> WorldState:
+class _LongWork:
+    """Detects the work of nodes that grows with the history. Deadlines count from the last time that it advanced."""
+
+    def __init__(self, on_progress: Callable[[str], None] = lambda _line: None):
+        self._on_progress = on_progress
+        self._shown: dict[str, str] = {}
+        self._restored_heights: dict[str, int] = {}
+
+    def advances(self, state: WorldState) -> bool:
+        """Return whether any node has made progress since the last call, and report it."""
+        has_advanced = False
+        for node in state.nodes:
+            # A node that is loading has a deadline of its own, after which it reports that it is stalled.
+            if node.is_loading and node.restarts <= MAX_LOADING_RESTARTS:
+                has_advanced = True
+                self._show(node.node_id, round_progress(node.message))
+            elif node.regaining and node.height > self._restored_heights.get(node.node_id, 0):
+                has_advanced = True
+                self._restored_heights[node.node_id] = node.height
+                self._show(node.node_id, "restoring blocks from the bucket")
+        return has_advanced
+
+    def _show(self, node_id: str, description: str) -> None:
+        if self._shown.get(node_id) != description:
+            self._shown[node_id] = description
+            self._on_progress(f"{node_id}: {description}")
+
+
+async def until_running(
+    folder: Path,
+    process: subprocess.Popen[bytes],
+    out: Path,
+    *,
+    on_progress: Callable[[str], None] = lambda _line: None,
+) -> WorldState:
     """Returns the state of a world that was started in the background, once it has a quorum and its gateway answers.
 
-    ``out`` is where the supervisor, which is ``process``, writes to.
+    ``out`` is where the supervisor, which is ``process``, writes to. ``on_progress`` gets a line now and then
+    while a node is loading or restoring its data.
     """
     loop = asyncio.get_running_loop()
     began = loop.time()
     state: WorldState | None = None
+    long_work = _LongWork(on_progress)
     while loop.time() - began < START_SECONDS:
         if process.poll() is not None:
             raise _ended(out)
@@ -118,6 +158,8 @@ async def until_running(folder: Path, process: subprocess.Popen[bytes], out: Pat
             state = await ControlClient(record).world()
             if state.runs:
                 return state
+            if long_work.advances(state):
+                began = loop.time()
             obstacle = state.obstacle
         elif loop.time() - began > PROBLEM_SECONDS:
             obstacle = full_disk(folder)  # it cannot even write where it answers
@@ -141,10 +183,13 @@ async def until_settled(client: ControlClient) -> WorldState:
     loop = asyncio.get_running_loop()
     began = since = loop.time()
     problems: tuple[str, ...] = ()
+    long_work = _LongWork()
     while True:
         state = await client.world()
         if state.settled:
             return state
+        if long_work.advances(state):
+            began = since = loop.time()
         if state.problems != problems:
             problems, since = state.problems, loop.time()
         if state.obstacle or (problems and loop.time() - since > PROBLEM_SECONDS):

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 import aiohttp
 
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.startup import Startup
 from agentworld_client.status import NodeStatus
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.node_config import NodeConfig
@@ -22,6 +23,8 @@ class StatusPoller:
     def __init__(self) -> None:
         self.reports: dict[str, NodeStatus] = {}
         self.answered: frozenset[str] = frozenset()
+        self.startups: dict[str, Startup] = {}
+        """The progress of the nodes that are still loading their data directories, and so have no status."""
         self._ports: dict[str, int] = {}
         self._session: aiohttp.ClientSession | None = None
 
@@ -29,7 +32,9 @@ class StatusPoller:
         """Brings ``reports`` up to date; nodes that are no longer among the configurations are forgotten."""
         self._ports = {config.node_id: config.http_port for config in configs}
         answers = await asyncio.gather(*map(self._ask, self._ports))
-        self.take(dict(zip(self._ports, answers, strict=True)))
+        by_node = dict(zip(self._ports, answers, strict=True))
+        self.startups = {node_id: answer for node_id, answer in by_node.items() if isinstance(answer, Startup)}
+        self.take({node_id: None if isinstance(answer, Startup) else answer for node_id, answer in by_node.items()})
 
     def take(self, answers: Mapping[str, NodeStatus | None]) -> None:
         """Notes what each node has answered, None for no answer."""
@@ -56,9 +61,9 @@ class StatusPoller:
         if self._session is not None:
             await self._session.close()
 
-    async def _ask(self, node_id: str) -> NodeStatus | None:
+    async def _ask(self, node_id: str) -> NodeStatus | Startup | None:
         try:
             status = NodeStatus.from_json(await self.client(node_id).status())
-        except AgentWorldError:
-            return None
+        except AgentWorldError as error:
+            return Startup.from_error(error)
         return status if status.node_id == node_id else None  # another one may have taken the port

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from agentworld_client import conditions as reasons
+from agentworld_client.startup import round_progress
 from agentworld_client.status import StorageSummary
 from agentworld_core.dataclass import dataclass
 
@@ -34,6 +35,10 @@ class NodeState:
     active_key_id: str = ""
     message: str = ""
     stuck: bool = False
+    is_loading: bool = False
+    """Whether it is making progress with its data directory, as ``message`` describes."""
+    regaining: bool = False
+    """Whether it is restoring blocks from the bucket."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -126,7 +131,8 @@ class WorldState:
         if self.phase == UNSIGNED_PHASE:
             return "; ".join(self.problems)
         lost = [str(row["message"]) for row in self.conditions if row["reason"] == reasons.BLOCKS_LOST]
-        if lost and not any(node.phase == "Starting" for node in self.nodes):  # one that starts may have them
+        # A node that is starting may have the blocks, and so may the bucket.
+        if lost and not any(node.phase == "Starting" or node.regaining for node in self.nodes):
             return lost[0]
         stuck = [node for node in self.nodes if node.stuck]
         gateways = [node for node in stuck if node.kind == "gateway"]
@@ -157,7 +163,7 @@ def differences(before: WorldState, after: WorldState) -> list[str]:
     old_nodes = {node.node_id: node for node in before.nodes}
     for node in after.nodes:
         old = old_nodes.get(node.node_id)
-        if old is None or old.phase != node.phase:
+        if old is None or old.phase != node.phase or _has_advanced(old, node):
             lines.append(f"{node.kind} {node.node_id}: {node.phase.lower()}{_because(node.message)}")
         elif node.restarts > old.restarts:
             lines.append(f"{node.kind} {node.node_id} was started again{_because(node.message)}")
@@ -186,6 +192,10 @@ def differences(before: WorldState, after: WorldState) -> list[str]:
     if after.phase != before.phase:
         lines.append(f"world {after.world}: {after.phase.lower()}")
     return lines
+
+
+def _has_advanced(before: NodeState, after: NodeState) -> bool:
+    return after.is_loading and round_progress(before.message) != round_progress(after.message)
 
 
 def _revocation_lines(before: WorldState, after: WorldState) -> list[str]:

@@ -121,6 +121,8 @@ def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> Nod
         active_key_id=report.active_key_id,
         message=message,
         stuck=phase == "Failed" and process is not None and process.is_stuck,
+        is_loading=phase == "Starting" and node.node_id in poller.startups,
+        regaining=node.name in seen.statuses and report.regaining,
     )
 
 
@@ -146,6 +148,10 @@ def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, answ
         return "Stopped" if seen.topology.world.spec.hibernated else "Suspended", ""
     if process is None or has_left(node, seen):
         return "Stopped", ""
+    if (startup := seen.startups.get(node.node_id)) is not None:
+        if startup.is_stalled:
+            return "Failed", f"{startup.description}; see {fleet.log_file(node.node_id)}"
+        return "Starting", startup.description
     if not answered:
         why = process.trouble or ("" if process.is_young else "does not answer")
         return ("Failed", f"{why}; see {fleet.log_file(node.node_id)}") if why else ("Starting", "")

@@ -40,6 +40,8 @@ class WorldFacts(Situation):
     observers: Mapping[str, PodFacts] = dataclasses.field(default_factory=dict)
     observer_address: str = ""
     """Where nodes from outside of the cluster reach the observers."""
+    startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The progress of the nodes that are loading their data directories, by pod name."""
     strangers: tuple[str, ...] = ()
     """Pods that speak under an identity that is over: nothing that they say counts."""
     held: Mapping[str, HeldKeys] = dataclasses.field(default_factory=dict)
@@ -114,9 +116,11 @@ class WorldFacts(Situation):
 
     def is_silent(self, node: NodePlan) -> bool:
         """True when the node has answered before and does not now: its machine, network or process is in trouble."""
-        return self.pod(node.name).started and node.name not in self.statuses
+        return self.pod(node.name).started and node.name not in self.statuses and node.name not in self.startups
 
     def describe_silent(self, node: NodePlan) -> str:
+        if node.name in self.startups:
+            return f"{node.name} (starting: {self.startups[node.name]})"
         place = self.pod(node.name).place or "a machine"
         return f"{node.name} (does not answer, on {place})" if self.is_silent(node) else node.name
 

@@ -235,7 +235,7 @@ def _node_container(
         ],
         # The status then says why a node ends.
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        # A node with much to replay needs time before it answers; afterwards silence counts sooner.
+        # Imports take long on a busy machine. A node that is loading its data answers /livez, however long that takes.
         "startupProbe": _probe("/livez", period=2, failures=150),
         "livenessProbe": _probe("/livez", period=10, failures=6),
         "readinessProbe": _probe("/readyz", period=3, failures=3),

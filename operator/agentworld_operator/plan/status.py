@@ -365,7 +365,9 @@ def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
         "Voting": (reasons.STARTING, "it votes, but its pod does not report ready yet"),
         "Serving": (reasons.STARTING, "it has all blocks, but its pod does not report ready yet"),
     }
-    reason, message = by_stage.get(stage, (reasons.STARTING, "its pod is starting"))
+    startup = facts.startups.get(node.name)
+    starting = f"its node is starting: {startup}" if startup else "its pod is starting"
+    reason, message = by_stage.get(stage, (reasons.STARTING, starting))
     status = facts.statuses.get(node.name)
     if reason == reasons.SYNCING and status is not None and status.sync_state == SYNCING and status.sync_reason:
         # It has not met the others yet. How far it is behind later would be written with every block.

@@ -122,6 +122,8 @@ class Context:
     """Validators without a pod, for which the height that the world has reached was noted."""
     signing: set[str] = dataclasses.field(default_factory=set)
     """The uids of pods whose nodes sign what they say."""
+    startups: dict[str, str] = dataclasses.field(default_factory=dict)
+    """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
     happened: Counter[str] = dataclasses.field(default_factory=Counter)
     """How many events of Worlds there were, by reason."""
     turns: Turns = dataclasses.field(default_factory=Turns)
@@ -141,6 +143,7 @@ class Context:
             redeliveries={},
             starting=set(),
             signing=set(),
+            startups={},
         )
 
     def forget_gone(self, snapshot: Snapshot) -> None:
@@ -149,6 +152,8 @@ class Context:
         self.settled.forget_others(uids)
         self.pace.forget_others({*uids, uid_of(snapshot.raw_world)})
         self.signing.intersection_update(uids)
+        for uid in self.startups.keys() - uids:
+            del self.startups[uid]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from agentworld_client.membership_driver import follow_directories
+from agentworld_client.startup import Startup, round_progress
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.equivocation import check_equivocation, evidence_id
 from agentworld_core.errors import AgentWorldError, InvalidSignature
@@ -102,6 +103,11 @@ async def poll(context: Context, pods: Iterable[PodFacts]) -> dict[str, NodeStat
     asked = [pod for pod in pods if pod.address]
     answers = await asyncio.gather(*(_status(context, pod) for pod in asked))
     return {pod.name: answer for pod, answer in zip(asked, answers, strict=True) if answer is not None}
+
+
+def startups_of(context: Context, pods: Iterable[PodFacts]) -> dict[str, str]:
+    """Return the progress of the nodes that were loading their data directories at the last ``poll``, by pod name."""
+    return {pod.name: context.startups[pod.uid] for pod in pods if pod.address and pod.uid in context.startups}
 
 
 def own_answers(
@@ -225,7 +231,12 @@ async def _status(context: Context, pod: PodFacts) -> NodeStatus | None:
         return None
     except AgentWorldError as error:
         log.debug("pod %s: %s", pod.name, error)
+        if (startup := Startup.from_error(error)) is None:
+            context.startups.pop(pod.uid, None)
+        else:
+            context.startups[pod.uid] = round_progress(startup.description)
         return None
+    context.startups.pop(pod.uid, None)
     if signer:
         context.signing.add(pod.uid)
     elif pod.uid in context.signing:

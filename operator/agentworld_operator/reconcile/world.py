@@ -69,6 +69,8 @@ class Outcome:
     again_seconds: float | None = None
     pods: tuple[PodFacts, ...] = ()
     fingerprint: read.Fingerprint = dataclasses.field(default_factory=read.Fingerprint)
+    startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The progress of the nodes that were loading their data directories, by pod name."""
     named: Mapping[Reference, Object | None] = dataclasses.field(default_factory=dict, repr=False)
     """The objects of people that the World's sinks name, as they were."""
     trouble: str = ""
@@ -90,6 +92,8 @@ async def has_news(context: Context, outcome: Outcome, *, blocks: bool = True) -
     )
     said, before = read.fingerprint(statuses), outcome.fingerprint
     if said.facts != before.facts or named != outcome.named or (blocks and said != before):
+        return True
+    if read.startups_of(context, outcome.pods) != outcome.startups:
         return True
     return outcome.is_party and await read.has_drafts(context, [pod for pod in outcome.pods if pod.name in statuses])
 
@@ -177,6 +181,7 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
         outdated=len(facts.outdated),
         pods=tuple(here.home.pods.values()),
         fingerprint=read.fingerprint(facts.statuses),
+        startups=facts.startups,
         named=named,
         is_party=bool(here.topology.party),
     )
@@ -219,6 +224,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
     genesis_hash = content_id(encode(genesis)) if genesis else ""
     before = context.membership.get(genesis_hash)
     answers = await read.poll(context, home.pods.values())
+    startups = read.startups_of(context, home.pods.values())
     identities = _identities(here, before)
     validators = {name: node.node_id for name, node in here.validators.items()}
     statuses = read.own_answers(answers, genesis_hash=genesis_hash, validators=validators, identities=identities)
@@ -245,6 +251,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
         genesis=genesis,
         genesis_hash=genesis_hash,
         statuses=statuses,
+        startups=startups,
         strangers=tuple(name for name in identities if name in answers and name not in statuses),
         peer_ids=home.peer_ids,
         now_ms=here.now_ms,

@@ -117,8 +117,9 @@ class Machine(NodeProcess):
         run("nsenter", f"--net={NAMESPACES / self.name}", *command, text=text)
 
     async def answers(self) -> bool:
-        """True when the process has begun: it answers, whatever it says."""
-        return (await self.get("/livez"))[0] != 0
+        """True when the process has begun: it has loaded its data and answers, whatever it says."""
+        status, text = await self.get("/livez")
+        return status != 0 and not text.startswith("the node is starting")
 
     # The network
 
