@@ -316,14 +316,15 @@ async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Show all proposals of a world, as the node says."""
     async with GatewayClient(gateway) as client:
         entries = await client.state_entries("proposal/")
+        parties = key_names(await client.directory())
     named = [(entry["key"].removeprefix("proposal/"), entry["value"]) for entry in entries]
     found = [{"proposal": int(name), **value} for name, value in named if name.isdecimal()]
     rows = [
         [
             item["proposal"],
             item["state"],
-            item["author"],
-            ", ".join(approval["approver"] for approval in item["approvals"]),
+            _signer_label(item["author"], item["key_id"], parties),
+            ", ".join(_signer_label(one["approver"], one["key_id"], parties) for one in item["approvals"]),
             item["reason"],
         ]
         for item in found
@@ -339,11 +340,14 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
         record = dataclasses.asdict(await read_proposal(client, number))
         changes = await read_changes(client, number)
         for_clients = await changes_for_clients(client, changes)
+        parties = key_names(await client.directory())
 
     def for_people() -> None:
-        about = [(name, record[name]) for name in ("state", "author", "base", "tick", "reason")]
-        print_pairs(f"Proposal {number}", about)
-        print_rows(["Approved by", "Key"], [[item["approver"], item["key_id"]] for item in record["approvals"]])
+        about = {name: record[name] for name in ("state", "author", "base", "tick", "reason")}
+        about["author"] = _signer_label(record["author"], record["key_id"], parties)
+        print_pairs(f"Proposal {number}", list(about.items()))
+        rows = [[_signer_label(one["approver"], one["key_id"], parties), one["key_id"]] for one in record["approvals"]]
+        print_rows(["Approved by", "Key"], rows)
         if record["report"]:
             _print_report(record["report"])
         if changes:
@@ -369,6 +373,14 @@ async def _governor(
     async with connect(gateway, key=signer, agent=name, patience=30) as connected:
         await connected.register()
         yield Governor(connected.client, connected.agent)
+
+
+def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
+    """Name the party whose key has signed. In a shared world, one party could give its agent another party's name."""
+    if not parties:
+        return agent_id
+    owner = f"party {parties[key_id]}" if key_id in parties else "a former key"
+    return f"{owner}, as agent {agent_id}"
 
 
 def _counted(record: ProposalRecord) -> list[object]:

@@ -12,6 +12,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld_client.keys import save
+from agentworld_node.cli import governance
 from agentworld_node.cli.app import FAILED, app
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
@@ -110,3 +111,19 @@ async def test_wrong_words_are_refused(world: MemoryWorld, words: tuple[object, 
     result = await run(*words)
     assert (result.exit_code, says in result.output) == (FAILED, True), result.output
     assert world.nodes["v0"].node.ledger.chain.directories[-1].directory.epoch == 1
+
+
+@pytest.mark.slow
+async def test_a_proposal_shows_the_party_behind_a_self_chosen_agent_name(
+    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(governance, "key_names", lambda _directory: {signer("gov").key_id: "cy"})
+
+    async def proposal(*words: str) -> str:
+        result = await asyncio.to_thread(CliRunner().invoke, app, ["proposal", *words])
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    await proposal("state-limit", "256Mi", "--key", "gov.pem", "--agent", "ada")
+    for words in (("show", "1"), ("list",)):
+        assert "party cy, as agent ada" in await proposal(*words)
