@@ -57,7 +57,7 @@ class _Module:
     def __init__(self, path: Path, source: bytes | None, scripts: Any) -> None:
         """Raises what building or importing the script raises; ``source`` is that of ``NativeScript``."""
         module_id = scripts.module_id_of(path.name)
-        files = scripts.files_of(module_id, path.name, source or path.read_bytes(), path.parent)
+        files = scripts.files_of(module_id, path.name, source or path.read_bytes(), path.parent, native=True)
         used = [path.parent / name for _, name, _ in files if name[0] != "<"]
         self._contents = {file: file.read_bytes() for file in used}
         self._scripts = scripts

@@ -29,15 +29,15 @@ def read_scripts(paths: Iterable[Path]) -> dict[Path, bytes]:
     return {path: _read(path) for path in paths if is_script(path)}
 
 
-def read_module(path: Path, source: bytes | None = None) -> GenesisModule:
+def read_module(path: Path, source: bytes | None = None, *, native: bool = False) -> GenesisModule:
     """Returns the module of a script of rules, or of a .wasm file with its manifest, NAME.json or manifest.json.
 
-    ``source`` is the text of a script, where it is not to be read from the file.
+    ``source`` is the text of a script, where it is not to be read from the file. ``native`` allows ``breakpoint()``.
     """
     if is_script(path):
         around = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
         with alone:
-            return _built(path, source or _read(path), around)
+            return _built(path, source or _read(path), around, native=native)
     code = _read(path)
     own = path.with_suffix(".json")
     manifest = own if own.exists() else path.with_name("manifest.json")
@@ -56,12 +56,12 @@ def read_module(path: Path, source: bytes | None = None) -> GenesisModule:
 
 
 @functools.lru_cache(maxsize=16)
-def _built(path: Path, source: bytes, _around: tuple[tuple[str, int], ...]) -> GenesisModule:
+def _built(path: Path, source: bytes, _around: tuple[tuple[str, int], ...], *, native: bool) -> GenesisModule:
     """Returns the module of a script, built once while neither it nor a file beside it changes."""
     engine()  # says what is missing
     from agentworld_sandbox.scripts import build_script
 
-    code, manifest = build_script(path.name, source, beside=path.parent)
+    code, manifest = build_script(path.name, source, beside=path.parent, native=native)
     if len(code) > MAX_GENESIS_MODULE_BYTES:
         says = f"makes a module of {len(code)} bytes; a world begins with at most {MAX_GENESIS_MODULE_BYTES}"
         raise InvalidField(says, field=path.name, remedy="let rules make what is large, not start()")

@@ -28,13 +28,18 @@ _MODULES = {
     "random": _CHANCE, "secrets": _CHANCE, "uuid": "use action.id", "time": _TIME, "datetime": _TIME,
     **dict.fromkeys(("asyncio", "io", "logging", "os", "pathlib", "socket", "subprocess", "threading"), _NOT_HERE),
 }  # fmt: skip
-_OTHER_NAMES = {"collections.abc": "typing", "agentworld_core.world.payloads": "_payloads"}
+_OTHER_NAMES = {
+    "collections.abc": "typing",
+    "agentworld_core.world.payloads": "_payloads",
+    "agentworld.migrations": "_migrations",
+    "agentworld.tracebacks": "_tracebacks",
+}
 """Of modules, whose names have no dots there."""
 _CALLS = {
     "id": "compare with `is`: an address says nothing in a world",
     "hash": "use the value itself: Python gives another number in each run",
     **dict.fromkeys(("compile", "eval", "exec", "globals", "locals", "__import__"), "write the code out"),
-    **dict.fromkeys(("breakpoint", "input", "open"), _NOT_HERE),
+    **dict.fromkeys(("input", "open"), _NOT_HERE),
 }
 _SYNTAX: dict[str, tuple[str, str]] = {
     "Match": ("match", "use if and elif"),
@@ -69,6 +74,7 @@ _RULES = {
     "on": (2, "the state and the action", "state, action"),
     "on_event": (2, "the state and the event", "state, event"),
     "every_beat": (1, "the state", "state"),
+    "migration": (1, "the state", "state"),
 }
 
 
@@ -160,11 +166,22 @@ def no_module(name: str, line: int, module: str) -> InvalidField:
     first = module.split(".", maxsplit=1)[0]
     remedy = f"put {module}.py beside the script"
     if first in sys.stdlib_module_names:
-        remedy = "of Python they have collections, copy, dataclasses, functools, itertools, json, math and typing"
+        remedy = (
+            "of Python they have collections, copy, dataclasses, functools, itertools, json, math, bisect, heapq, "
+            "statistics and typing"
+        )
     return refused(name, line, f"rules cannot import {module}", _MODULES.get(first, remedy))
 
 
-def check(name: str, tree: ast.Module) -> None:
+def _check_breakpoints(name: str, tree: ast.Module) -> None:
+    """Raise InvalidField for a call of ``breakpoint``, which could not stop in a module."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "breakpoint":
+            remedy = "remove it, or run the script with World(..., native=True) or agentworld.testing.call"
+            raise refused(name, node.lineno, "breakpoint() works only in a native run", remedy)
+
+
+def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
     """Raises InvalidField for the first line that the interpreter would not run, or run in another way than Python."""
     for node in ast.walk(tree):
         kind = type(node).__name__
@@ -189,6 +206,8 @@ def check(name: str, tree: ast.Module) -> None:
         signatures.payload(rule)
     _check_names(name, tree)
     _check_bases(name, tree)
+    if not native:
+        _check_breakpoints(name, tree)
 
 
 def _check_bases(name: str, tree: ast.Module) -> None:
@@ -280,12 +299,19 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
         if len(function.decorator_list) > 1 or not isinstance(called, ast.Name) or called.id not in _RULES:
             continue
         count, given, names = _RULES[called.id]
+        if called.id == "migration" and _names_table(decorator):
+            count, given, names = 3, "the state, a key and a row", "state, key, row"
         takes = function.args
         most = len(takes.posonlyargs) + len(takes.args)
         too_many = called.id != "on" and (most - len(takes.defaults) > count or None in takes.kw_defaults)
         if too_many or (most < count and not takes.vararg):
             what = f"{function.name}() is called with {given}"
             raise refused(name, function.lineno, what, f"write def {function.name}({names})")
+
+
+def _names_table(call: ast.expr) -> bool:
+    """Return whether a call of ``migration`` has the argument ``table``."""
+    return isinstance(call, ast.Call) and (len(call.args) > 1 or any(word.arg == "table" for word in call.keywords))
 
 
 def _check_names(name: str, tree: ast.Module) -> None:
@@ -450,6 +476,15 @@ def _say_payloads(edits: _Edits, tree: ast.Module) -> None:
     for rule, call in rules_for_actions(tree):
         if payload := signatures.payload(rule):
             edits.add_argument(call, f"payload={payload!r}".encode())
+
+
+def without_docstrings(text: bytes) -> bytes:
+    """Return a file with ``pass`` in place of its docstrings, which would stay in the memory that a module stores."""
+    edits = _Edits(text)
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and isinstance(node.value.value, str):
+            edits.put(edits.start(node), b"pass", instead=edits.end(node) - edits.start(node))
+    return edits.done()
 
 
 def adapted(text: bytes, tree: ast.Module, owner: str = "") -> bytes:

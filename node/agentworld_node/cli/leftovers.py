@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from agentworld import MIGRATIONS_TABLE
 from agentworld_client.description import described_by
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governor import read_record
@@ -50,4 +51,4 @@ async def find_unused_tables(client: GatewayClient, module: ModuleFile) -> dict[
     counts = {
         entry["key"].removeprefix(prefix): entry["value"]["count"] for entry in await client.state_entries(prefix)
     }
-    return {table: count for table, count in counts.items() if table not in description["rows"]}
+    return {table: count for table, count in counts.items() if table not in (*description["rows"], MIGRATIONS_TABLE)}

@@ -150,6 +150,7 @@ METHODS = {
 """Methods that the interpreter lacks, by their types; a function in a tuple gives an attribute."""
 
 builtins.format = lambda value, spec="": ("{:" + spec + "}").format(value)
+builtins.breakpoint = lambda *args, **named: None  # so that the archive of a native run can be replayed
 builtins.RecursionError = RuntimeError
 builtins.PermissionError = builtins.TimeoutError = OSError
 builtins.UnboundLocalError = NameError

@@ -1,0 +1,102 @@
+"""Run the functions that a script declares with ``@migration``, each once and in order.
+
+The progress is a row of the module. It therefore changes in the same call as the data that it describes, and a fork or
+a rollback carries both along. The interpreter inside a module runs this file too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from agentworld import Rows
+
+_KEY = "progress"
+
+
+class Migration:
+    """One migration: of the state if ``table`` is None, and otherwise of each row of that table."""
+
+    def __init__(self, name: str, function: Callable[..., Any], table: Rows | None, batch: int) -> None:
+        self.name = name
+        self.function = function
+        self.table = table
+        self.batch = batch
+
+
+class Migrations:
+    """The migrations of a script, and their progress in the world."""
+
+    def __init__(self, progress_table: Rows) -> None:
+        self.declared: list[Migration] = []
+        self._progress_table = progress_table
+        self.current_row = ""
+        """The row that is being migrated, for the text of a failure."""
+
+    def check_names(self) -> None:
+        """Raise ValueError if two migrations have the same name, because the second would never run."""
+        names = [migration.name for migration in self.declared]
+        for name in names:
+            if names.count(name) > 1:
+                raise ValueError(f"two migrations have the name {name}; rename one of them")
+
+    def pending(self) -> Migration | None:
+        """Return the first migration that has not finished, or None."""
+        done = self._progress()["done"]
+        for migration in self.declared:
+            if migration.name not in done:
+                return migration
+        return None
+
+    def advance(self, migration: Migration, state: Any, *, may_migrate_rows: bool) -> bool:
+        """Run one step of a migration, and return whether the next step may follow in the same call.
+
+        A batch of rows may need most of a call's fuel, so nothing follows it. A migration of an empty table finishes
+        even without ``may_migrate_rows``, so that a new world accepts actions before its first beat.
+        """
+        progress, table = self._progress(), migration.table
+        if table is None:
+            if migration.function(state) is True:
+                return False
+            self._finish(migration)
+            return True
+        first_key = progress["next"].get(migration.name, "")
+        batch = list(table.range(first_key, limit=migration.batch + 1 if may_migrate_rows else 1))
+        if batch and not may_migrate_rows:
+            return False
+        for key, _ in batch[: migration.batch]:
+            self._migrate_row(migration.function, state, table, key)
+        if len(batch) > migration.batch:
+            self._progress_table[_KEY] = progress
+            progress["next"][migration.name] = batch[-1][0]
+        else:
+            self._finish(migration)
+        return not batch
+
+    def refusal(self, migration: Migration) -> str:
+        """Return the reason for which actions are refused while a migration is pending."""
+        next_key = self._progress()["next"].get(migration.name)
+        position = "" if next_key is None else f" at row {next_key!r}"
+        return f"the migration {migration.name} is in progress{position} and continues at each beat; try again later"
+
+    def _migrate_row(self, function: Callable[..., Any], state: Any, table: Rows, key: str) -> None:
+        row = table.get(key)
+        if row is None:  # the migration of an earlier row has deleted it
+            return
+        self.current_row = f"{table!r}[{key!r}]"
+        replacement = function(state, key, row)
+        if replacement is not None:
+            table[key] = replacement
+        self.current_row = ""
+
+    def _progress(self) -> dict[str, Any]:
+        """Return the finished migrations under ``done``, and the next key of each unfinished one under ``next``."""
+        return self._progress_table.get(_KEY) or {"done": [], "next": {}}
+
+    def _finish(self, migration: Migration) -> None:
+        progress = self._progress_table[_KEY] = self._progress()
+        progress["done"].append(migration.name)
+        progress["next"].pop(migration.name, None)

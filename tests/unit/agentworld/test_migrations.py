@@ -1,0 +1,130 @@
+"""A migration runs once, and holds back the module's actions and beat rules until it has finished."""
+
+from __future__ import annotations
+
+import pytest
+
+from agentworld.world import RuleFailed, World
+from agentworld_client.errors import ActionNotTaken
+from agentworld_core.errors import InvalidField
+from agentworld_node.cli.leftovers import find_unused_tables
+from agentworld_node.cli.module_files import ModuleFile
+from agentworld_sandbox.scripts import build_script
+
+pytestmark = pytest.mark.slow
+
+OLD = """\
+from agentworld import on, rows, start
+
+start({"queue": [1, 2, 3], "beats": 0})
+accounts = rows("accounts")
+
+@on("bank.open")
+def open_accounts(state, action, children: list[int]):
+    for number, count in enumerate(children):
+        accounts[f"a{number}"] = {"gold": 60, "children": count}
+"""
+NEW = """\
+from agentworld import every_beat, migration, on, on_event, rows, start
+
+start({"queue": [], "beats": 0})
+accounts = rows("accounts")
+
+def per_child(account):
+    return account["coins"] // account["children"]
+
+@migration("rename-gold", accounts, batch=2)
+def rename(state, key, account):
+    account["coins"] = account.pop("gold")
+    return {**account, "share": per_child(account)}
+
+@migration("sum-queue")
+def sum_queue(state):
+    state["sum"] = state.get("sum", 0) + sum(state["queue"][:2])
+    del state["queue"][:2]
+    return len(state["queue"]) > 0
+
+@on("bank.read")
+def read(state, action):
+    return [account["share"] for account in accounts.values()] + [state["sum"]]
+
+@every_beat()
+def count(state):
+    state["beats"] += 1
+
+@on_event("agent.moved")
+def repair(state, event):
+    accounts["a3"]["children"] = 1
+"""
+
+
+@pytest.fixture(scope="module")
+def scripts(tmp_path_factory):
+    paths = [tmp_path_factory.mktemp(version) / "bank.py" for version in ("old", "new")]
+    for path, source in zip(paths, (OLD, NEW), strict=True):
+        path.write_text(source)
+    return paths
+
+
+@pytest.fixture(params=[False, True], ids=["sandbox", "native"])
+def native(request):
+    return request.param
+
+
+def upgrade(scripts, children, *, native):
+    old = World(scripts[0], native=native, strict=True)
+    old.agent("ada").act("bank.open", children=children)
+    return old.fork("new", scripts[1])
+
+
+def test_actions_and_beat_rules_wait_until_all_migrations_have_finished(scripts, native):
+    world = upgrade(scripts, [1, 2, 3, 4, 5], native=native)
+    for pending in ("rename-gold is in progress and", "at row 'a2'", "at row 'a4'", "sum-queue is in progress"):
+        with pytest.raises(ActionNotTaken, match=pending):
+            world.agent("ada").act("bank.read")
+        world.step(ms=1000)
+    assert world.module_state("bank")["beats"] == 0
+    world.step(ms=3000)
+    assert world.agent("ada").act("bank.read").results == {"bank": [60, 30, 20, 15, 12, 6]}
+    assert world.module_state("bank")["beats"] == 3
+
+
+def test_a_new_world_does_not_wait(scripts, native):
+    world = World(scripts[1], native=native, strict=True)
+    assert world.agent("ada").act("bank.read").results == {"bank": [0]}
+    world.step(ms=2000)
+    assert world.module_state("bank")["beats"] == 2
+
+
+def test_a_bad_row_is_named_and_the_migration_continues_after_its_repair(scripts, native):
+    world = upgrade(scripts, [1, 2, 3, 0, 5], native=native)
+    with pytest.raises(RuleFailed) as caught:
+        world.step(ms=2000)
+    (failure,) = caught.value.failures
+    assert failure.detail.startswith('File "bank.py", line 7, in per_child: ZeroDivisionError')
+    assert failure.detail.endswith("(called from bank.py:12 in rename; while migrating rows('accounts')['a3'])")
+    with pytest.raises(ActionNotTaken, match="at row 'a2'"):
+        world.agent("ada").act("bank.read")
+    world.agent("ada").act("agent.move", to=[1, 1])
+    world.step(ms=4000)
+    assert world.agent("ada").act("bank.read").results == {"bank": [60, 30, 20, 60, 12, 6]}
+
+
+async def test_dev_does_not_report_the_progress_as_an_unused_table():
+    class Client:
+        async def state_entries(self, prefix):
+            return [{"key": prefix + table, "value": {"count": 1}} for table in ("_migrations", "accounts", "loans")]
+
+    assert await find_unused_tables(Client(), ModuleFile(*build_script("bank.py", NEW.encode()))) == {"loans": 1}
+
+
+def test_mistakes_are_reported_by_the_build():
+    for old, new, message in (
+        ('"sum-queue"', '"rename-gold"', "two migrations have the name rename-gold"),
+        ("state, key, account", "state", r"write def rename\(state, key, row\)"),
+        ("accounts, batch=2", '"accounts"', "pass the table itself"),
+        ("batch=2", "batch=0", "1 or more"),
+        ('@migration("sum-queue")', "@migration", "name the migration"),
+    ):
+        with pytest.raises(InvalidField, match=message):
+            build_script("bank.py", NEW.replace(old, new).encode())
