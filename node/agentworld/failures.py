@@ -63,6 +63,10 @@ class Reporter:
         """Raise NotFound, or warn, about a name that is probably a typo."""
         if self.strict:
             raise NotFound(message)
+        self.report_doubt(message)
+
+    def report_doubt(self, message: str) -> None:
+        """Warn about something that may be intended, and is therefore no error even in a strict world."""
         warn(UserWarning(message), self._registry)
 
     def _describe(self, failures: Sequence[RuleFailure]) -> str:

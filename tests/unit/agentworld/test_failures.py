@@ -94,6 +94,7 @@ def test_a_failed_beat_warns_with_the_rule_and_the_line_and_the_world_continues(
         world.step(ms=3_000)
     assert f"{place_of('return state[')}, in share" in str(caught[0].message)
     assert "KeyError: 'missing'" in str(caught[0].message)
+    assert "in grow" in str(caught[0].message), "the call stack ends with the rule"
     assert caught[0].filename == __file__
     assert len(world.events("step.beat")) == 3
 

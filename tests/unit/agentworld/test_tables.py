@@ -143,3 +143,15 @@ def test_compare_tells_two_runs_of_one_name_apart(tmp_path, monkeypatch):
     output = " ".join(CliRunner().invoke(app, ["compare", "b.tar", "--source", "a.tar"]).stdout.split())
     assert "then run-0 (a.tar) height 1" in output
     assert "What became of them run-0 (a.tar) run-0 (b.tar)" in output
+
+
+def test_a_mistyped_module_is_reported(world):
+    with pytest.warns(UserWarning, match="there is no module gardn; active modules: garden"):
+        assert world.module_state("gardn") is None
+    assert world.module_state("garden", height=0) is None
+
+
+def test_a_fork_warns_if_a_renamed_script_runs_beside_the_old_one(world, tmp_path):
+    (tmp_path / "garden2.py").write_text(GARDEN)
+    with pytest.warns(UserWarning, match="garden2 handles the same actions as garden, and both will run"):
+        world.fork("renamed", [tmp_path / "garden2.py"], strict=True)
