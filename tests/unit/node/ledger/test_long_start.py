@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import json
 import os
 import shutil
 import sqlite3
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -258,3 +261,24 @@ def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
         path.touch()
     DataFolder.open(legacy).close()
     assert [path for path in own if not path.exists()] == []
+
+
+def test_the_notice_says_when_blobs_move_to_another_disk(legacy: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "another disk" not in former.migration_notice(legacy)
+    stat = Path.stat
+
+    def stat_with_mounted_blobs(path: Path, **options: object) -> os.stat_result:
+        mode, inode, device, *rest = stat(path, **options)
+        return os.stat_result((mode, inode, device + 1 if "blobs" in path.parts else device, *rest))
+
+    monkeypatch.setattr(Path, "stat", stat_with_mounted_blobs)
+    assert f"another disk ({legacy.resolve() / 'blobs'})" in former.migration_notice(legacy)
+
+
+@pytest.mark.slow
+def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
+    world = legacy.parent / "world"
+    command = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world), "--port", "0", "--dry-run"]
+    done = subprocess.run([*command, "--output", "json"], capture_output=True, text=True, timeout=120, check=True)
+    notices = [notice for notice in json.loads(done.stdout)["notices"] if "cannot be undone" in notice]
+    assert [notice.split()[0] for notice in notices] == [str(data) for data in sorted(world.glob("nodes/*/data"))] != []
