@@ -14,16 +14,16 @@ from agentworld_client.clock import monotonic_ms, world_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld
-from agentworld_core.ids import protocol, topic
+from agentworld_core.ids import topic
 from agentworld_core.membership.directory import EARLY, EXPIRED, OUTDATED, check_proposal, is_expired, usable_governance
 from agentworld_core.membership.drafts import WAITS_MS, Draft
 from agentworld_core.messages import Directory, Revocation, directory_or_revocation
 from agentworld_core.signing import unsigned, unsigned_id
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.port import Network
+from agentworld_node.sync.genesis_check import FOUNDING
 from agentworld_node.sync.signed_set import RefusedMessages, publish
 
-FOUNDING = protocol("founding")
 GOSSIP = "membership.draft"
 KEPT_MS = 60_000
 REPEAT_MS = 10_000

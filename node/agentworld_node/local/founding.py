@@ -24,13 +24,13 @@ from agentworld_core.membership.early_votes import EarlyVotes, verify_early_vote
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_founded_together
-from agentworld_node.consensus.board import FOUNDING
 from agentworld_node.local.fleet import listening_at
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.network.port import MIB, Network, Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.blocks import BLOCKS_PER_REQUEST, BYTES_PER_ANSWER, GET_BLOCKS
 from agentworld_node.sync.clocks import measure_offset, serve_time
+from agentworld_node.sync.genesis_check import FOUNDING
 
 MAX_DRAFT_BYTES = 4 * MIB
 """A genesis travels in one request."""

@@ -18,12 +18,12 @@ from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Genesis
 from agentworld_node.async_tools import rest
-from agentworld_node.consensus.board import FOUNDING
 from agentworld_node.network.port import Network, ProtocolUnavailable
 from agentworld_node.sync.asking import REQUEST_SECONDS
 
 log = logging.getLogger(__name__)
 
+FOUNDING = protocol("founding")
 COMPARE_GENESIS = protocol("compare_genesis")
 HASH_BYTES = 32
 # A peer can show that it has replaced its genesis only over a new connection. The refusal is therefore short, and is
