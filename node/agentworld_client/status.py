@@ -298,6 +298,8 @@ class NodeStatus:
     version: str = _said(_text)
     rules: int = _said(_number)
     """The newest rules of worlds that it knows; those of earlier releases do not say it."""
+    data_format: int = _said(_number)
+    """The format of its data directory; 0.1.0 does not report it."""
     genesis_hash: str = _said(_hash)
     uptime_ms: int = _said(_number)
     head: Head = _said(_part(Head))

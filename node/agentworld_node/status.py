@@ -29,6 +29,7 @@ from agentworld_core.world.modules.capacity import state_limit, state_size
 from agentworld_core.world.state import RULES
 from agentworld_node.node import Node
 from agentworld_node.open_proposals import OpenProposals
+from agentworld_node.storage.world_file import FORMAT
 
 
 class StatusReporter:
@@ -59,6 +60,7 @@ class StatusReporter:
             peer_id=node.network.peer_id,
             version=self._version,
             rules=RULES,
+            data_format=FORMAT,
             genesis_hash=chain.genesis_hash,
             uptime_ms=int((time.monotonic() - self._started_at) * 1000),
             head=Head(

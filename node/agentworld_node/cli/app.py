@@ -23,8 +23,9 @@ from typing import Annotated, Any, TypeVar, get_args
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
+from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat, NotAvailable, TimedOut
 from agentworld_core.ids import check_hash
 from agentworld_node.cli.commands import MODULES, SECTIONS, Output, print_json, print_line
 from agentworld_node.cli.guard import guarded
@@ -243,8 +244,22 @@ def version() -> Answer:
     """Print the version."""
     from importlib import metadata
 
+    _check_data_format()
     number = metadata.version("agent-world")
     return Answer({"version": number}, lambda: print_line(f"agentworld {number}"))
+
+
+def _check_data_format() -> None:
+    """Raise NewerFormat if this release cannot read the data format that the operator's canary pod requires."""
+    required = os.environ.get(REQUIRED_FORMAT_VARIABLE, "")
+    if not required:
+        return
+    if not required.isdecimal():
+        raise InvalidField("is not a number", field=REQUIRED_FORMAT_VARIABLE, value=required, remedy="unset it")
+    from agentworld_node.storage.world_file import FORMAT
+
+    if int(required) > FORMAT:
+        raise NewerFormat("the data directory", required, known=FORMAT, field=REQUIRED_FORMAT_VARIABLE)
 
 
 def _show_version(asked: bool) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from fractions import Fraction
 from typing import Any
 
+from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.plan.pod_state import PULL_FAILURES
@@ -30,13 +31,20 @@ def canary_name(validator: str) -> str:
 
 
 def canary_pod(
-    world: Metadata, desired: Object, running: Object, *, keeps_volume: bool, now_ms: int, whole: bool = False
+    world: Metadata,
+    desired: Object,
+    running: Object,
+    *,
+    keeps_volume: bool,
+    now_ms: int,
+    whole: bool = False,
+    data_format: int = 0,
 ) -> Object:
     """Returns the canary for a validator's next pod.
 
     It has the image of that pod, and is placed as that will be once the running one has gone: by the same rules, where
     its volume can be mounted, and with room for what it asks for beyond the running one, or for the ``whole`` of it. It
-    mounts nothing.
+    mounts nothing, and fails if its image cannot read ``data_format``, the format that the running node reports.
     """
     spec, container = desired["spec"], desired["spec"]["containers"][0]
     meta = metadata(world, canary_name(name_of(desired)), component=COMPONENT)
@@ -45,7 +53,10 @@ def canary_pod(
     meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS}
     meta["annotations"] |= {TEMPLATE_HASH: annotation(desired, TEMPLATE_HASH), TRIED_AT: str(now_ms)}
     node = next(item for item in running["spec"]["containers"] if item["name"] == container["name"])
-    kept = ("name", "image", "imagePullPolicy", "env", "securityContext")
+    kept = ("name", "image", "imagePullPolicy", "terminationMessagePolicy", "securityContext")
+    environment = [item for item in container["env"] if item["name"] != REQUIRED_FORMAT_VARIABLE]
+    if data_format:
+        environment.append({"name": REQUIRED_FORMAT_VARIABLE, "value": str(data_format)})
     changed = {
         "hostname": COMPONENT,
         "subdomain": None,
@@ -55,6 +66,7 @@ def canary_pod(
             {
                 **{key: container[key] for key in kept},
                 "args": ["version"],
+                "env": environment,
                 "resources": container["resources"]
                 if whole
                 else _beyond(node.get("resources") or {}, container["resources"]),
@@ -113,7 +125,9 @@ def trouble_of(canary: Object) -> str:
             return f"{waiting['reason']}: {str(waiting.get('message') or image)[:300]}"
         ended = (container.get("state") or {}).get("terminated") or {}
         if status.get("phase") == "Failed":
-            return f"its image {image} does not run a node (exit code {ended.get('exitCode')})"
+            output = " ".join(str(ended.get("message") or "").split())[-300:]
+            failure = f"its image {image} does not run a node (exit code {ended.get('exitCode')})"
+            return f"{failure}: {output}" if output else failure
     for condition in status.get("conditions") or []:
         if condition.get("type") == "PodScheduled" and condition.get("reason") == "Unschedulable":
             return f"no machine takes it: {str(condition.get('message'))[:300].rstrip('. ')}"

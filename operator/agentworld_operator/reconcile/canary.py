@@ -27,7 +27,7 @@ def canary_trouble(here: Pass, node: NodePlan) -> str:
     return f"{_BROKEN}: {trouble}" if trouble else ""
 
 
-async def try_canary(here: Pass, node: NodePlan, pod: Object, *, needed: bool) -> str:
+async def try_canary(here: Pass, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
     """Returns what the replacement of a pod that runs waits for; empty once its canary has passed.
 
     Where a quota leaves no room for a canary, a validator that the quorum does not need is one itself.
@@ -44,7 +44,13 @@ async def try_canary(here: Pass, node: NodePlan, pod: Object, *, needed: bool) -
     keeps_volume = claim is not None and not is_deleting(claim)
     for whole in (False, True):  # a LimitRange may want more of each pod than the difference
         made = canary.canary_pod(
-            here.world.metadata, desired, pod, keeps_volume=keeps_volume, now_ms=here.now_ms, whole=whole
+            here.world.metadata,
+            desired,
+            pod,
+            keeps_volume=keeps_volume,
+            now_ms=here.now_ms,
+            whole=whole,
+            data_format=data_format,
         )
         if await applier.create(made) is not None:
             return _BEGUN

@@ -70,7 +70,8 @@ async def roll(here: Pass, facts: WorldFacts) -> WorldFacts:
     await remove_canaries(here, but=facts.outdated if is_under_way else ())
     if step is not None and step.replace and (pod := here.applier.our("Pod", step.replace)):
         node = here.validators[step.replace]
-        waits = await try_canary(here, node, pod, needed=_is_needed(facts, node))
+        data_format = facts.statuses[node.name].data_format if node.name in facts.statuses else 0
+        waits = await try_canary(here, node, pod, needed=_is_needed(facts, node), data_format=data_format)
         if waits:
             step = RollStep(waits=f"{node.name} {waits}", until_ms=here.now_ms + LATER_MS)
         elif others := _wait_for_parties(facts, node):

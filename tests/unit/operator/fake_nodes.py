@@ -110,6 +110,7 @@ class FakeNodes:
         """Heights that single nodes say they have."""
         self.term = 0
         self.uptime_ms = 0
+        self.data_format = 0
         self.bucket_ms = 0
         """When the bucket was last complete; 0 for never."""
         self.bucket_height = 0
@@ -157,6 +158,7 @@ class FakeNodes:
             peer_id=node.peer_id,
             genesis_hash=content_id(encode(self._genesis())),
             rules=RULES,
+            data_format=self.data_format,
             uptime_ms=self.uptime_ms,
             head=Head(
                 height=self.claims.get(node.node_id, self.height),
