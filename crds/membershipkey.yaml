@@ -34,8 +34,8 @@ spec:
       description: Whether it does what it is for.
     - name: Generation
       type: integer
-      jsonPath: .spec.generation
-      description: The generation that should sign.
+      jsonPath: .status.activeGeneration
+      description: The generation that signs now.
       format: int64
     - name: Active key
       type: string
@@ -64,6 +64,12 @@ spec:
       type: string
       jsonPath: .status.nextRotationTime
       description: Time of the next regular rotation.
+      priority: 1
+    - name: Requested
+      type: integer
+      jsonPath: .spec.generation
+      description: The generation that the spec requests.
+      format: int64
       priority: 1
     schema:
       openAPIV3Schema:
@@ -124,16 +130,18 @@ spec:
                   message: 'the algorithm of a key cannot be changed: make another MembershipKey instead'
                 default: Ed25519
               generation:
-                description: 'Edit it to rotate the key: it grows by one at a time.'
+                description: Raise it to rotate the key, by up to 100 in one edit. It cannot be lowered. A revocation or a
+                  scheduled rotation also creates a generation, so status.activeGeneration may be higher.
                 type: integer
                 format: int32
                 minimum: 1
                 maximum: 1000000
                 x-kubernetes-validations:
                 - rule: self >= oldSelf
-                  message: 'generation never goes back: an old key is not used again'
-                - rule: self <= oldSelf + 1
-                  message: 'generation grows by one at a time: wait until the rotation is done'
+                  message: 'generation never goes back: an old key is not used again. Keep the current value, or raise it
+                    to rotate again'
+                - rule: self <= oldSelf + 100
+                  message: generation grows by at most 100 in one edit
                 default: 1
               rotation:
                 description: Regular rotation.
@@ -200,6 +208,7 @@ spec:
                 default: {}
               secretRef:
                 description: Secret with your own private key (PKCS#8 PEM) for the current generation; one is made when absent.
+                  To rotate, put a new key into this Secret or name another one, and raise generation.
                 type: object
                 required: [name]
                 properties:
@@ -226,7 +235,7 @@ spec:
                   message: 'is not a public key: write the 64 hex digits that `agentworld keys show FILE` prints'
               revoked:
                 description: 'Edit it to revoke: ids of keys that must not be trusted any more. Entries cannot be changed
-                  or removed.'
+                  or removed, except that you may remove an id that is listed in status.unknownKeyIds.'
                 type: array
                 maxItems: 256
                 x-kubernetes-list-type: map
@@ -257,9 +266,6 @@ spec:
                   x-kubernetes-validations:
                   - rule: self == oldSelf
                     message: 'an entry of revoked cannot be changed: it has been signed and published'
-                x-kubernetes-validations:
-                - rule: oldSelf.all(o, self.exists(n, n.keyId == o.keyId))
-                  message: 'an entry of revoked cannot be removed: a revocation is for ever'
                 default: []
             x-kubernetes-validations:
             - rule: self.purpose != 'Validator' || has(self.validator)
@@ -288,7 +294,7 @@ spec:
                 minimum: 0
                 maximum: 9007199254740991
               conditions:
-                description: 'What is true of this resource right now: Ready, Rotating and RevocationsConverged.'
+                description: 'What is true of this resource right now: Ready, Rotating, RevocationsConverged and Degraded.'
                 type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
@@ -333,6 +339,12 @@ spec:
                 type: string
                 maxLength: 32
                 pattern: ^[0-9a-f]{32}$
+              activeGeneration:
+                description: Generation of the key that signs now.
+                type: integer
+                format: int32
+                minimum: 1
+                maximum: 1000000
               publicKey:
                 description: Public key of the key that signs now, 64 hex digits.
                 type: string
@@ -407,6 +419,21 @@ spec:
                 type: string
                 maxLength: 40
                 format: date-time
+              progressDeadline:
+                description: When the pending rotation or revocation counts as stalled, and Degraded becomes True.
+                type: string
+                maxLength: 40
+                format: date-time
+              unknownKeyIds:
+                description: Entries of spec.revoked that match no key of the world. They have revoked nothing, and may be
+                  removed.
+                type: array
+                maxItems: 256
+                x-kubernetes-list-type: set
+                items:
+                  type: string
+                  maxLength: 32
+                  pattern: ^[0-9a-f]{32}$
               failures:
                 description: Unused. Failed tries of the step at hand.
                 type: integer
@@ -422,11 +449,6 @@ spec:
         - rule: self.metadata.name.matches('^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
           message: the name of a MembershipKey is 1 to 63 lower-case letters, digits or '-', and begins and ends with a letter
             or digit
-        - rule: self.spec.generation == oldSelf.spec.generation || !has(self.spec.secretRef) || !has(oldSelf.spec.secretRef)
-            || self.spec.secretRef != oldSelf.spec.secretRef
-          message: 'a new generation needs a new key: name another Secret in secretRef, or remove secretRef to have a key
-            made'
-          fieldPath: .spec.secretRef
         - rule: '!(has(oldSelf.status) && has(oldSelf.status.keys) && oldSelf.status.keys.exists(k, has(k.generation) && k.generation
             == oldSelf.spec.generation)) || self.spec.generation != oldSelf.spec.generation || (has(self.spec.secretRef) ?
             has(oldSelf.spec.secretRef) && self.spec.secretRef == oldSelf.spec.secretRef : !has(oldSelf.spec.secretRef))'
@@ -441,3 +463,7 @@ spec:
             && self.spec.publicKey == oldSelf.spec.publicKey : !has(oldSelf.spec.publicKey))'
           message: 'the key of this generation exists already: raise generation by one together with publicKey'
           fieldPath: .spec.publicKey
+        - rule: oldSelf.spec.revoked.all(o, self.spec.revoked.exists(n, n.keyId == o.keyId) || (has(oldSelf.status) && has(oldSelf.status.unknownKeyIds)
+            && o.keyId in oldSelf.status.unknownKeyIds))
+          message: 'an entry of revoked cannot be removed: a revocation is for ever'
+          fieldPath: .spec.revoked

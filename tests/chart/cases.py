@@ -73,6 +73,7 @@ def begun(spec: dict[str, Any], **status: Any) -> dict[str, Any]:
 SEQUENCER = {"leaseDuration": "15s", "renewDeadline": "10s", "retryPeriod": "2s"}
 HAS_KEY = {"keys": [{"keyId": KEY_A, "generation": 1, "state": "Active"}]}
 REVOKED = [{"keyId": KEY_A, "reason": "lost"}, {"keyId": KEY_B}]
+MISTYPED = {"unknownKeyIds": [KEY_B]}
 MODULE = {"moduleId": "market", "version": "1.0.0"}
 PINNED = {"genesisHash": HASH}
 PARTY = begun({"join": PINNED}, genesisHash=HASH)
@@ -246,9 +247,10 @@ KEYS = [
     Case("unknown algorithm", key(algorithm="RSA"), "spec.algorithm"),
     Case("generation 0", key(generation=0), "spec.generation"),
     Case("generation goes back", key(generation=1), "generation never goes back", before=key(generation=2)),
-    Case("generation jumps", key(generation=3), "generation grows by one at a time", before=key()),
+    Case("two rotations between two syncs", key(generation=4), before=key(generation=2)),
+    Case("generation jumps", key(generation=102), "generation grows by at most 100", before=key()),
     Case("interval below twice the overlap", key(rotation={"interval": "47h59m59s"}), "at least twice overlap"),
-    Case("new generation of the same own key", key(generation=2, secretRef={"name": "first"}), "needs a new key",
+    Case("own key is rotated in its Secret", key(generation=2, secretRef={"name": "first"}),
          before=key(secretRef={"name": "first"})),
     Case("own key is swapped", key(secretRef={"name": "second"}), "key of this generation exists already",
          before=key(secretRef={"name": "first"}, status=HAS_KEY)),
@@ -269,6 +271,9 @@ KEYS = [
     Case("new generation of the same public key", governance(generation=2, publicKey="ab" * 32),
          "needs a new public key", before=governance(publicKey="ab" * 32)),
     Case("revocation is taken back", key(revoked=REVOKED[1:]), "cannot be removed", before=key(revoked=REVOKED)),
+    Case("mistyped id is removed", key(revoked=REVOKED[:1]), before=key(revoked=REVOKED, status=MISTYPED)),
+    Case("revocation goes with a mistyped id", key(), "cannot be removed",
+         before=key(revoked=REVOKED, status=MISTYPED)),
     Case("all revocations are taken back", key(), "cannot be removed", before=key(revoked=REVOKED)),
     Case("revocation is replaced", key(revoked=REVOKED[1:]), "cannot be removed", before=key(revoked=REVOKED[:1])),
     Case("revocation is rewritten", key(revoked=[{"keyId": KEY_A, "reason": "found"}]), "cannot be changed",
@@ -311,6 +316,9 @@ CASES = [*WORLDS_TAKEN, *WORLDS_REFUSED, *VALIDATORS, *KEYS, *FORMATS]
 LARGEST = [
     Case("most revocations at once", key(revoked=[{"keyId": f"{n:032x}", "reason": "r" * 256} for n in range(256)]),
          before=key(revoked=[{"keyId": f"{n:032x}", "reason": "r" * 256} for n in range(255)])),
+    Case("most mistyped ids are replaced", key(revoked=[{"keyId": f"{n:032x}"} for n in range(256, 512)]),
+         before=key(revoked=[{"keyId": f"{n:032x}"} for n in range(256)],
+                    status={"unknownKeyIds": [f"{n:032x}" for n in range(256)]})),
     Case("largest genesis", begun(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), ),
          before=begun(nested("genesis.parameters", {f"p{n}": "x" * 256 for n in range(64)}), genesisHash=HASH)),
 ]  # fmt: skip

@@ -281,7 +281,7 @@ async def test_what_may_not_be_is_refused_and_the_world_runs_on(tmp_path: Path) 
         before = await local.up()
         bad = [
             world(1, worldId="other"),
-            key(generation=3),
+            key(generation=300),
             resource("MembershipKey", "stray", world="borealis", validator="x"),
         ]
         local.write(*bad)
@@ -289,7 +289,7 @@ async def test_what_may_not_be_is_refused_and_the_world_runs_on(tmp_path: Path) 
 
         assert result.returncode == 1
         assert "worldId cannot be changed" in result.stderr
-        assert "generation grows by one at a time" in result.stderr
+        assert "generation grows by at most 100" in result.stderr
         after = await local.settled()
         assert (after.epoch, pids(after), after.world_id) == (before.epoch, pids(before), "aurora")
 

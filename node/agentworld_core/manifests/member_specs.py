@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Annotated, ClassVar
 
 from agentworld_core.dataclass import dataclass
@@ -155,6 +155,11 @@ class RevokedSpec:
     at: Annotated[str, moment] = ""  #: When; the time at which the operator sees it when absent.
 
 
+MAX_GENERATION_STEP = 100
+"""Several commits may each raise the generation between two syncs. A typo must not use up all generations."""
+_STEP_TOO_LARGE = f"generation grows by at most {MAX_GENERATION_STEP} in one edit"
+_NEVER_BACK = "generation never goes back: an old key is not used again"
+
 _CHANGES_WITH_GENERATION = (
     "self.spec.generation == oldSelf.spec.generation || !has(self.{path}) || !has(oldSelf.{path})"
     " || self.{path} != oldSelf.{path}"
@@ -218,22 +223,19 @@ class MembershipKeySpec:
         choice("Ed25519"),
         Fixed("the algorithm of a key cannot be changed", "make another MembershipKey instead"),
     ] = "Ed25519"
-    #: Edit it to rotate the key: it grows by one at a time.
+    #: Raise it to rotate the key, by up to 100 in one edit. It cannot be lowered. A revocation or a scheduled rotation
+    #: also creates a generation, so status.activeGeneration may be higher.
     generation: Annotated[
         int,
         integer(1, 1_000_000),
-        Rule("self >= oldSelf", "generation never goes back: an old key is not used again"),
-        Rule("self <= oldSelf + 1", "generation grows by one at a time: wait until the rotation is done"),
+        Rule("self >= oldSelf", f"{_NEVER_BACK}. Keep the current value, or raise it to rotate again"),
+        Rule(f"self <= oldSelf + {MAX_GENERATION_STEP}", _STEP_TOO_LARGE),
     ] = 1
     rotation: RotationSpec = RotationSpec()  #: Regular rotation.
-    #: Secret with your own private key (PKCS#8 PEM) for the current generation; one is made when absent.
+    #: Secret with your own private key (PKCS#8 PEM) for the current generation; one is made when absent. To rotate,
+    #: put a new key into this Secret or name another one, and raise generation.
     secret_ref: Annotated[
         KeyReference | None,
-        Rule(
-            _CHANGES_WITH_GENERATION,
-            "a new generation needs a new key: name another Secret in secretRef, or remove secretRef to have a key"
-            " made",
-        ),
         Rule(
             "!(has(oldSelf.status) && has(oldSelf.status.keys) && oldSelf.status.keys.exists(k, has(k.generation)"
             f" && k.generation == oldSelf.spec.generation)) || {_STAYS_OTHERWISE}",
@@ -255,13 +257,15 @@ class MembershipKeySpec:
             "the key of this generation exists already: raise generation by one together with publicKey",
         ),
     ] = ""
-    #: Edit it to revoke: ids of keys that must not be trusted any more. Entries cannot be changed or removed.
+    #: Edit it to revoke: ids of keys that must not be trusted any more. Entries cannot be changed or removed,
+    #: except that you may remove an id that is listed in status.unknownKeyIds.
     revoked: Annotated[
         tuple[RevokedSpec, ...],
         # Without a default the rule would not be asked when the whole list goes.
         items(section(RevokedSpec), by=["keyId"], default=[]),
         Rule(
-            "oldSelf.all(o, self.exists(n, n.keyId == o.keyId))",
+            "oldSelf.{path}.all(o, self.{path}.exists(n, n.keyId == o.keyId) || (has(oldSelf.status)"
+            " && has(oldSelf.status.unknownKeyIds) && o.keyId in oldSelf.status.unknownKeyIds))",
             "an entry of revoked cannot be removed: a revocation is for ever",
         ),
     ] = ()
@@ -291,32 +295,34 @@ class MembershipKeySpec:
             says = "has no meaning with publicKey: only who keeps the private key can make the next one"
             raise InvalidField(says, field="rotation.interval", remedy="remove it")
 
-    def refused_edits(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
-        """Yields what the rules about edits forbid; ``settled`` says that the key of the old generation exists."""
+    def refused_edits(
+        self, old: MembershipKeySpec, *, settled: bool, unknown_key_ids: Collection[str] = ()
+    ) -> Iterator[InvalidField]:
+        """Yields what the rules about edits forbid; ``settled`` says that the key of the old generation exists.
+
+        ``unknown_key_ids`` are the entries of ``revoked`` that match no key, and may therefore be removed.
+        """
         if self.generation < old.generation:
             yield InvalidField(
-                "generation never goes back: an old key is not used again",
+                _NEVER_BACK,
                 field="spec.generation",
                 value=self.generation,
                 remedy=f"use {old.generation}, or {old.generation + 1} to rotate",
             )
-        if self.generation > old.generation + 1:
+        if self.generation > old.generation + MAX_GENERATION_STEP:
             yield InvalidField(
-                "generation grows by one at a time: wait until the rotation is done",
+                _STEP_TOO_LARGE,
                 field="spec.generation",
                 value=self.generation,
                 remedy=f"use {old.generation + 1}",
             )
         yield from self._refused_edits_of_key(old, settled=settled)
-        yield from self._refused_edits_of_revoked(old)
+        yield from self._refused_edits_of_revoked(old, unknown_key_ids)
 
     def _refused_edits_of_key(self, old: MembershipKeySpec, *, settled: bool) -> Iterator[InvalidField]:
         secret, public = self.secret_ref.name if self.secret_ref else None, self.public_key or None
         same_secret, same_public = self.secret_ref == old.secret_ref, self.public_key == old.public_key
         if self.generation != old.generation:
-            if secret and same_secret:
-                says, way_out = "a new generation needs a new key", "name another Secret, or remove secretRef"
-                yield InvalidField(says, field="spec.secretRef", value=secret, remedy=f"{way_out} to have a key made")
             if public and same_public:
                 says, way_out = "a new generation needs a new public key", "write that of another, or remove publicKey"
                 yield InvalidField(says, field="spec.publicKey", value=public, remedy=f"{way_out} to have a key made")
@@ -327,10 +333,14 @@ class MembershipKeySpec:
         if not same_public:
             yield InvalidField(says, field="spec.publicKey", value=public, remedy=f"{way_out} publicKey")
 
-    def _refused_edits_of_revoked(self, old: MembershipKeySpec) -> Iterator[InvalidField]:
+    def _refused_edits_of_revoked(
+        self, old: MembershipKeySpec, unknown_key_ids: Collection[str]
+    ) -> Iterator[InvalidField]:
         kept = {entry.key_id: (index, entry) for index, entry in enumerate(self.revoked)}
         for entry in old.revoked:
             index, found = kept.get(entry.key_id, (0, None))
+            if found is None and entry.key_id in unknown_key_ids:
+                continue
             if found is None:
                 yield InvalidField(
                     "an entry of revoked cannot be removed: a revocation is for ever",

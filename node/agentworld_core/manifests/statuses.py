@@ -354,12 +354,17 @@ class MembershipKeyStatus:
     """What the key is; derived, and made again when lost."""
 
     observed_generation: Number = None  #: Generation of the spec that this status speaks of.
-    #: What is true of this resource right now: Ready, Rotating and RevocationsConverged.
+    #: What is true of this resource right now: Ready, Rotating, RevocationsConverged and Degraded.
     conditions: Conditions = ()
     active_key_id: KeyId = ""  #: Id of the key that signs now.
+    active_generation: Annotated[int | None, integer(1, 1_000_000)] = None  #: Generation of the key that signs now.
     public_key: Annotated[str, text(128)] = ""  #: Public key of the key that signs now, 64 hex digits.
     keys: Annotated[tuple[Key, ...], items(section(Key), 64, by=["keyId"])] = ()  #: All keys of this name.
     next_rotation_time: Time = ""  #: Time of the next regular rotation.
+    #: When the pending rotation or revocation counts as stalled, and Degraded becomes True.
+    progress_deadline: Time = ""
+    #: Entries of spec.revoked that match no key of the world. They have revoked nothing, and may be removed.
+    unknown_key_ids: Annotated[tuple[str, ...], names(key_identifier, 256)] = ()
     failures: Annotated[int | None, integer(0, 1_000_000), Unused()] = None  #: Failed tries of the step at hand.
     #: When the step at hand is tried again.
     next_attempt_time: Annotated[str, moment, Unused()] = ""

@@ -6,7 +6,7 @@ asks here.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import Fixed, Unused, marked, parse_quantity, set_fields
@@ -19,11 +19,14 @@ _UP_TO_ALL = ("spec.consensus.faultModel", "spec.governance.threshold", "spec.go
 """What no party of a shared world says for itself."""
 
 
-def check_change(old: Resource, new: Resource, *, settled: bool = True) -> list[InvalidField]:
+def check_change(
+    old: Resource, new: Resource, *, settled: bool = True, unknown_key_ids: Collection[str] = ()
+) -> list[InvalidField]:
     """Returns everything that forbids writing ``new`` over ``old``; an empty list allows it.
 
     ``settled`` says that what the object stands for exists: the genesis of a World, the key of a MembershipKey's
-    generation. Before that a few more things may be corrected. Raises ValueError when the two are not one object.
+    generation. Before that a few more things may be corrected. ``unknown_key_ids`` are the entries of
+    ``spec.revoked`` that match no key. Raises ValueError when the two are not one object.
     """
     if type(old) is not type(new) or old.name != new.name:
         raise ValueError("the old and the new manifest are of different objects")
@@ -52,7 +55,7 @@ def check_change(old: Resource, new: Resource, *, settled: bool = True) -> list[
     if isinstance(old, Validator) and isinstance(new, Validator):
         violations += new.spec.refused_edits(old.spec)
     if isinstance(old, MembershipKey) and isinstance(new, MembershipKey):
-        violations += new.spec.refused_edits(old.spec, settled=settled)
+        violations += new.spec.refused_edits(old.spec, settled=settled, unknown_key_ids=unknown_key_ids)
     return violations
 
 

@@ -6,7 +6,7 @@ that a cluster can only report afterwards as conditions: a plan that cannot star
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.extras import libp2p_notice
@@ -86,11 +86,13 @@ def declare(
     settled: bool,
     signing_keys: Mapping[str, str],
     directory: Directory | None = None,
+    unknown_key_ids: Collection[str] = (),
 ) -> tuple[DesiredState, list[Outcome]]:
     """Returns the world with the given manifests merged in and what became of each; raises RefusedManifests.
 
     ``settled`` says that the world has its genesis. ``signing_keys`` gives, by name of a Validator that has signed
     already, the MembershipKey whose folder its keys are in. ``directory`` has the members of the world that runs.
+    ``unknown_key_ids`` are the revoked ids that match no key, and may be removed again.
     """
     check_installed(given)
     complaints: list[Complaint] = []
@@ -99,7 +101,7 @@ def declare(
     for item in given:
         before = merged.get(item.identity)
         if before is not None:
-            violations = check_change(before.resource, item.resource, settled=settled)
+            violations = check_change(before.resource, item.resource, settled=settled, unknown_key_ids=unknown_key_ids)
             complaints += [Complaint(item.source, str(item), violation) for violation in violations]
         complaints += _check_times(item)
         change = CREATED if before is None else UNCHANGED if before == item else CONFIGURED

@@ -84,6 +84,7 @@ class Supervisor:
         self._poller = StatusPoller()
         self._declared = DesiredState(())
         self._directory: Directory | None = None
+        self._unknown_key_ids: tuple[str, ...] = ()
         self._copied: list[str] = []
         self._next_look = 0.0
         self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._home.folder))
@@ -220,7 +221,12 @@ class Supervisor:
                 members = [Member(member_id=name, peer_id="", keys=(), weight=1, roles=()) for name in existing]
                 directory = dataclasses.replace(genesis.directory, members=tuple(members))
         declared, outcomes = declare(
-            before, given, settled=genesis is not None, signing_keys=signing, directory=directory
+            before,
+            given,
+            settled=genesis is not None,
+            signing_keys=signing,
+            directory=directory,
+            unknown_key_ids=self._unknown_key_ids,
         )
         if genesis is None and declared.world.spec.restore is not None:
             remedy = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
@@ -348,6 +354,7 @@ class Supervisor:
             self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
             return False
         self._directory = seen.membership.directory or self._directory
+        self._unknown_key_ids = seen.membership.revocations.unknown
         self.state = summarize(seen, fleet, self._poller, base=self.state)
         if driver.declared is not self._declared:
             # Manifests came during the pass, which does not know them.

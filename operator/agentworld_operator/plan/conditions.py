@@ -59,9 +59,9 @@ def _obstacles(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     if facts.refused:
         says = f"refused by the API server: {'; '.join(facts.refused)}"
         yield reasons.OBJECTS_REFUSED, f"{says}. Change that in the World, or what forbids it; it is tried again"
-    if facts.full_volumes:
-        says = "; ".join(f"the volume of {name} is nearly full and {why}" for name, why in facts.full_volumes.items())
-        yield reasons.VOLUME_NEARLY_FULL, says
+    for reason in (reasons.VOLUME_STUCK, reasons.VOLUME_NEARLY_FULL):
+        if messages := [message for found, message in facts.volume_problems.values() if found == reason]:
+            yield reason, "; ".join(messages)
     # People may keep the keys elsewhere. Who has got them from a bucket once, wants them to be there again.
     restored, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
     if problem and (problem != NO_KEYS or (restored is not None and restored.identity_ref is not None)):

@@ -55,8 +55,8 @@ class WorldFacts(Situation):
     """Objects that have names which the World needs."""
     refused: tuple[str, ...] = ()
     """What the API server refuses, each in a sentence."""
-    full_volumes: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """What keeps volumes that are nearly full from growing, by validator."""
+    volume_problems: Mapping[str, tuple[str, str]] = dataclasses.field(default_factory=dict)
+    """The reason and message for each validator whose volume is nearly full or stuck."""
     outdated: tuple[str, ...] = ()
     """Pods and Deployments that run an older template."""
     deployments: Mapping[str, str] = dataclasses.field(default_factory=dict)

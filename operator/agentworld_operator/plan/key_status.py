@@ -2,36 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import timestamp
-from agentworld_client.conditions import Condition, false, listing, true
-from agentworld_client.judge import no_such_key
+from agentworld_client.conditions import FALSE, TRUE, Condition, false, listing, true, unknown
+from agentworld_client.judge import STALLED_MS, no_such_key
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
-from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, SwitchSigning, Wait
-from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key
+from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_at_rest
+from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.keys import HeldKey, HeldKeys
-from agentworld_operator.resources.status import observed, whole, without_empty
+from agentworld_operator.resources.status import milliseconds_of, observed, whole, without_empty
 
 
-def key_status(facts: WorldFacts, key: MembershipKey, stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the whole status of a MembershipKey; ``stored`` is the resource as read."""
+def key_status(
+    facts: WorldFacts, key: MembershipKey, stored: Mapping[str, Any], *, referenced_key_id: str = ""
+) -> dict[str, Any]:
+    """Returns the whole status of a MembershipKey; ``stored`` is the resource as read.
+
+    ``referenced_key_id`` is the id of the key that the Secret of ``spec.secretRef`` holds now.
+    """
     held = facts.held.get(key.name) or HeldKeys(name=key.name)
     rotation = facts.membership.plan.rotations.get(key.name) if facts.membership.plan else None
     status = stored.get("status") or {}
     before = {row.get("keyId"): row for row in status.get("keys") or []}
     active = held.by_id(facts.membership.active.get(key.name, ""))
     rows = [_row(facts, key, item, rotation, before.get(item.entry.key_id) or {}) for item in reversed(held.keys)]
-    conditions = [_ready(facts, key, active), _rotating(facts, key, rotation), _revocations(facts, key)]
-    signing = {name: status.get(name, "") for name in ("activeKeyId", "publicKey")}  # of a lost key they stay
+    unknown_ids = _unknown_key_ids(facts, key, status)
+    rotating, revocations = _rotating(facts, key, held, rotation), _revocations(facts, key, unknown_ids)
+    wait = _pending_wait(facts, rotating, revocations)
+    deadline_ms = _deadline_ms(facts, status) if wait is not None else None
+    overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
+    degraded = _degraded(facts, key, held, overdue=overdue, referenced_key_id=referenced_key_id)
+    conditions = [_ready(facts, key, active), rotating, revocations, degraded]
+    # Those of a lost key stay.
+    signing = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
     if active is not None or key.name not in facts.membership.lost:
         signing = {
             "activeKeyId": active.entry.key_id if active else "",
+            "activeGeneration": active.entry.generation if active else "",
             "publicKey": active.entry.public_key.hex() if active else "",
         }
     due = next_rotation_ms(key.spec, held.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms)
@@ -42,6 +55,8 @@ def key_status(facts: WorldFacts, key: MembershipKey, stored: Mapping[str, Any])
             **signing,
             "keys": rows,
             "nextRotationTime": timestamp(due) if due is not None else "",
+            "progressDeadline": timestamp(deadline_ms) if deadline_ms is not None else "",
+            "unknownKeyIds": unknown_ids,
         },
     )
     result.get("keys", []).reverse()  # where there are too many, the newest stay
@@ -114,15 +129,64 @@ def _ready(facts: WorldFacts, key: MembershipKey, active: HeldKey | None) -> Con
         return false(kind, reasons.STARTING, "the key is being made")
     if active.entry.key_id in facts.membership.statements:
         return false(kind, reasons.KEY_REVOKED, f"key {active.entry.key_id} is revoked and being replaced")
+    if facts.genesis is not None and (cause := _why_unobserved(facts)):
+        return unknown(kind, cause[0], f"the key exists, but no node confirms that it is trusted: {cause[1]}")
     node = node_of_key(facts.topology, key.name)
     if node is not None and not node.votes:
         return true(kind, reasons.SERVING, f"Validator {node.name} does not vote, so no directory lists this key")
     return true(kind)
 
 
-def _rotating(facts: WorldFacts, key: MembershipKey, rotation: Rotation | None) -> Condition:
+def _why_unobserved(facts: WorldFacts) -> tuple[str, str] | None:
+    """Return the reason and message if the operator does not know which keys the nodes trust."""
+    if facts.membership.in_force is not None:
+        return None
+    if facts.topology.world.spec.hibernated:
+        return reasons.HIBERNATED, "spec.hibernated of the World is true"
+    if facts.genesis is None:
+        return reasons.WAITING_FOR_GENESIS, "the World has no genesis yet; see its conditions"
+    if facts.directory is None:
+        return reasons.NODES_UNREACHABLE, "no node answers; see the status of the Validators"
+    return reasons.SYNCING, "no node has caught up; see the status of the Validators"
+
+
+def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
+    """Return the reason and message if the operator cannot rotate or revoke any key of the World now."""
+    if facts.obstacle:
+        return facts.obstacle[0], WORLD_WAITS
+    if facts.topology.world.spec.paused:
+        return reasons.PAUSED, "spec.paused of the World is true"
+    if facts.topology.problems:
+        return reasons.INVALID_SPEC, "the World's manifests are invalid; see its conditions"
+    return _why_unobserved(facts)
+
+
+def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: HeldKeys) -> bool:
+    """Return whether the spec, the schedule or a revocation requires a key that does not sign yet."""
+    ring = held.ring(facts.membership.active.get(key.name, ""))
+    if ring.active is None:
+        return False
+    is_outdated = wanted_generation(key.spec, ring, now_ms=facts.now_ms) > ring.active.generation
+    return is_outdated or ring.active_key_id in facts.membership.statements
+
+
+def _rotating(facts: WorldFacts, key: MembershipKey, held: HeldKeys, rotation: Rotation | None) -> Condition:
     kind = reasons.ROTATING
     step = rotation.step if rotation else Done()
+    if blocked := _why_blocked(facts):
+        reason, cause = blocked
+        if _is_rotation_requested(facts, key, held) or not is_at_rest(step):
+            return true(kind, reason, f"the rotation waits: {cause}")
+        if rotation is None and len(held.usable) > 1:
+            # A rotation ends by destroying the old private key.
+            return unknown(kind, reason, f"the old key may still be trusted: {cause}")
+    elif rotation is None and _is_rotation_requested(facts, key, held):
+        return true(kind, reasons.INVALID_KEY, "the rotation waits: a key is lost; see Degraded of the World")
+    return _describe_step(facts, key, step)
+
+
+def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Condition:
+    kind = reasons.ROTATING
     if isinstance(step, MakeKey):
         if f"MembershipKey {key.name}" in facts.wrong_keys:
             return false(kind, reasons.INVALID_KEY, "no key can be made: see Ready")
@@ -136,7 +200,15 @@ def _rotating(facts: WorldFacts, key: MembershipKey, rotation: Rotation | None) 
     return false(kind)
 
 
-def _revocations(facts: WorldFacts, key: MembershipKey) -> Condition:
+def _unknown_key_ids(facts: WorldFacts, key: MembershipKey, status: Mapping[str, Any]) -> list[str]:
+    """Return the entries of ``spec.revoked`` that match no key. While no node answers, the last result stands."""
+    has_plan = facts.membership.plan is not None
+    unknown_ids = facts.membership.revocations.unknown if has_plan else status.get("unknownKeyIds") or ()
+    wanted = [entry.key_id for entry in key.spec.revoked]
+    return [key_id for key_id in wanted if key_id in unknown_ids and key_id not in facts.membership.statements]
+
+
+def _revocations(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[str]) -> Condition:
     kind, plan = reasons.REVOCATIONS_CONVERGED, facts.membership.revocations
     wanted = [entry.key_id for entry in key.spec.revoked]
     refused = [plan.refused[key_id] for key_id in wanted if key_id in plan.refused]
@@ -145,14 +217,53 @@ def _revocations(facts: WorldFacts, key: MembershipKey) -> Condition:
     waiting = [key_id for key_id in wanted if key_id in plan.replace_first]
     if waiting:
         return false(kind, reasons.REPLACED_FIRST, "a new key comes first: without it the world would have no quorum")
-    unknown = [key_id for key_id in wanted if key_id in plan.unknown]
-    unsigned = [key_id for key_id in wanted if key_id not in {*facts.membership.statements, *unknown}]
-    if unsigned:
-        return false(kind, reasons.NODES_PENDING, f"to be signed: {listing(unsigned)}")
-    signed = [key_id for key_id in wanted if key_id not in unknown]
-    pending = list(dict.fromkeys(name for key_id in signed for name in facts.unconfirmed(key_id)))
-    if pending:
+    known = [key_id for key_id in wanted if key_id not in unknown_ids]
+    if unsigned := [key_id for key_id in known if key_id not in facts.membership.statements]:
+        blocked = _why_blocked(facts)
+        cause = f"; {blocked[1]}" if blocked else ""
+        return false(kind, reasons.NODES_PENDING, f"to be signed: {listing(unsigned)}{cause}")
+    if pending := list(dict.fromkeys(name for key_id in known for name in facts.unconfirmed(key_id))):
         return false(kind, reasons.NODES_PENDING, f"not confirmed by {listing(pending)}")
-    if unknown:
-        return false(kind, reasons.UNKNOWN_KEY, no_such_key(unknown))
+    if unknown_ids:
+        return false(kind, reasons.UNKNOWN_KEY, f"{no_such_key(unknown_ids)}. You may remove these entries")
+    if known and not facts.listeners:
+        return unknown(kind, reasons.SUSPENDED, "all nodes are stopped, so none can confirm the revocations")
     return true(kind)
+
+
+def _pending_wait(facts: WorldFacts, rotating: Condition, revocations: Condition) -> Condition | None:
+    """Return the condition that needs a deadline. An unapplied revocation has one even in a World that is paused."""
+    if revocations.status == FALSE and revocations.reason != reasons.UNKNOWN_KEY:
+        return revocations
+    spec = facts.topology.world.spec
+    if rotating.status == TRUE and rotating.reason != "Overlap" and not (spec.paused or spec.hibernated):
+        return rotating
+    return None
+
+
+def _deadline_ms(facts: WorldFacts, status: Mapping[str, Any]) -> int:
+    """Return the stored deadline or a new one. If the clock was set back, the stored one is too far away."""
+    latest_ms = facts.now_ms + STALLED_MS
+    return min(milliseconds_of(status.get("progressDeadline")) or latest_ms, latest_ms)
+
+
+def _degraded(
+    facts: WorldFacts, key: MembershipKey, held: HeldKeys, *, overdue: Condition | None, referenced_key_id: str
+) -> Condition:
+    kind = reasons.DEGRADED
+    if problem := facts.wrong_keys.get(f"MembershipKey {key.name}"):
+        return true(kind, reasons.INVALID_KEY, str(problem))
+    if overdue is not None:
+        is_rotation = overdue.type == reasons.ROTATING
+        reason = reasons.PROGRESS_DEADLINE_EXCEEDED if is_rotation else reasons.REVOCATION_STALLED
+        message = (
+            f"the {'rotation' if is_rotation else 'revocation'} has not finished in {STALLED_MS // 60_000} minutes"
+        )
+        signatures = ". Documents wait for signatures; see the World's conditions" if facts.unsigned else ""
+        return true(kind, reason, f"{message}: {overdue.message}{signatures}")
+    newest, reference = held.newest, key.spec.secret_ref
+    is_unused = newest is not None and referenced_key_id not in ("", newest.entry.key_id)
+    if reference is not None and is_unused and not _is_rotation_requested(facts, key, held):
+        message = f"Secret {reference.name} now holds key {referenced_key_id}, which is not used"
+        return true(kind, reasons.SECRET_CHANGED, f"{message}: raise spec.generation to rotate to it")
+    return false(kind)

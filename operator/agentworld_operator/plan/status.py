@@ -9,7 +9,7 @@ from typing import Any
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import timestamp
 from agentworld_client.conditions import TRUE, Condition, false, true, unknown
-from agentworld_client.judge import mark_unobserved
+from agentworld_client.judge import STALLED_MS, mark_unobserved
 from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
@@ -338,6 +338,15 @@ def _degraded(facts: WorldFacts, node: NodePlan) -> Condition:
         name = text.partition(":")[0].partition(" ")[2]
         if name == node.name or name.startswith(f"{node.name}-"):
             return true(kind, reasons.OBJECTS_REFUSED, text)
+    if node.name in facts.volume_problems:
+        return true(kind, *facts.volume_problems[node.name])
+    # Kubernetes reports a volume that does not attach, or a machine that does not end a pod, only in events.
+    is_waiting = bool(pod.uid) and not (pod.exists and pod.has_run)
+    if is_waiting and facts.now_ms >= pod.since_ms + STALLED_MS:
+        state, namespace = "Pending" if pod.exists else "Terminating", facts.topology.world.metadata.namespace
+        message = f"pod {pod.name} has been {state} for more than {STALLED_MS // 60_000} minutes"
+        remedy = f"`kubectl -n {namespace} describe pod {pod.name}` shows why"
+        return true(kind, reasons.PROGRESS_DEADLINE_EXCEEDED, f"{message}; {remedy}")
     return false(kind)
 
 
@@ -401,6 +410,8 @@ def _member(facts: WorldFacts, node: NodePlan) -> Condition:
         return false(kind, reasons.SERVING, "it has not the role validator: it keeps and serves blocks")
     if facts.directory is None:
         return unknown(kind, reasons.NODES_UNREACHABLE, "no node answers that knows the members")
+    if facts.membership.behind and not facts.topology.party:
+        return unknown(kind, reasons.SYNCING, "no node has caught up, so the current members are not known")
     if facts.is_member(node):
         if node.leaving:
             return true(kind, reasons.LEAVING, "it is to leave")
@@ -422,6 +433,9 @@ def _key_ready(facts: WorldFacts, node: NodePlan) -> Condition:
         return false(kind, reasons.STARTING, f"MembershipKey {node.key} has no key yet")
     if active in facts.membership.statements:
         return false(kind, reasons.KEY_REVOKED, f"key {active} is revoked and being replaced")
+    status = facts.statuses.get(node.name)
+    if status is not None and status.key_problems:
+        return false(kind, reasons.INVALID_KEY, "; ".join(status.key_problems))
     return true(kind)
 
 

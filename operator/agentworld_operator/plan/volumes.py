@@ -16,31 +16,50 @@ MIB, GIB = 1 << 20, 1 << 30
 
 @dataclass(frozen=True, kw_only=True)
 class Growth:
-    """What a volume needs: a larger ``request`` of its claim, or a person, ``hindered`` as it is."""
+    """The next step for a nearly full volume: a larger ``request`` for its claim, or the reason why it is ``hindered``.
+
+    ``may_resolve`` marks a resize in progress that has reported no error. It is a fault only after its deadline.
+    """
 
     request: str = ""
     hindered: str = ""
+    may_resolve: bool = False
 
 
 def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -> Growth:
-    """Returns what to do about the volume of a validator that says how full it is; nothing without a maxSize.
+    """Return what to do about the volume of a validator, which reports how full it is.
 
-    Each step is half of what the claim asks for, whoever has asked for that, since some clouds enlarge a volume only
-    every few hours.
+    Each step adds half of the current size, because some clouds allow a resize only every few hours.
     """
-    if not storage.max_size or status is None or not status.nearly_full:
+    if status is None or not status.nearly_full:
         return Growth()
-    has, limit = bytes_of(requested(claim)), bytes_of(storage.max_size)
-    capacity = bytes_of(str(((claim.get("status") or {}).get("capacity") or {}).get("storage", "")))
-    if 0 < capacity < has:
-        # Most volumes grow within a minute or so; one that does not says why in its claim.
-        reasons = [str(item.get("message") or "") for item in (claim.get("status") or {}).get("conditions") or []]
-        waits = next(filter(None, reasons), "")
-        return Growth(hindered=f"has yet to grow to {requested(claim)}: {waits}" if waits else "")
-    if has >= limit:
+    if pending := describe_pending_resize(claim):
+        return Growth(hindered=pending, may_resolve=not _resize_message(claim))
+    if not storage.max_size:
+        return Growth(hindered="does not grow automatically: raise storage.size, or set storage.maxSize")
+    # A provisioner may give more than was requested, and a request below the capacity would change nothing.
+    size, limit = max(bytes_of(requested(claim)), _capacity(claim)), bytes_of(storage.max_size)
+    if size >= limit:
         return Growth(hindered=f"has reached storage.maxSize, {storage.max_size}: raise it")
-    larger = has + max(has // 2, GIB)
+    larger = size + max(size // 2, GIB)
     return Growth(request=storage.max_size if larger >= limit else f"{-(-larger // MIB)}Mi")
+
+
+def describe_pending_resize(claim: Object) -> str:
+    """Return why a bound volume is smaller than its claim requests, or an empty string if it is not."""
+    if not 0 < _capacity(claim) < bytes_of(requested(claim)):
+        return ""
+    cause = _resize_message(claim) or "the storage driver has not resized it; see the events of its claim"
+    return f"has yet to grow to {requested(claim)}: {cause}"
+
+
+def _capacity(claim: Object) -> int:
+    return bytes_of(str(((claim.get("status") or {}).get("capacity") or {}).get("storage", "")))
+
+
+def _resize_message(claim: Object) -> str:
+    conditions = (claim.get("status") or {}).get("conditions") or []
+    return next((str(item["message"]) for item in conditions if item.get("message")), "")
 
 
 def with_ways_out(facts: WorldFacts) -> WorldFacts:

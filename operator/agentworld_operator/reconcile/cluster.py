@@ -210,7 +210,7 @@ async def _ensure_nodes(here: Pass, facts: WorldFacts) -> WorldFacts:
         facts,
         outdated=tuple(dict.fromkeys([*outdated, *facts.strangers])),
         deployments=changes,
-        full_volumes={name: volume.hindered for name, volume in volumes.items() if volume.hindered},
+        volume_problems={name: volume.problem for name, volume in volumes.items() if volume.problem},
     )
 
 

@@ -146,7 +146,7 @@ class KubernetesHome:
                     "holds the key of an earlier generation",
                     field=f"Secret {key.spec.secret_ref.name}",
                     value=signer.key_id,
-                    remedy="put a new key into another Secret and name it in spec.secretRef",
+                    remedy="put a new key into this Secret, or name another one in spec.secretRef",
                 )
         else:
             signer = generate()

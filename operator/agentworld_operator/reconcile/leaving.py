@@ -167,7 +167,7 @@ async def delete_given_up(context: Context, namespace: str) -> None:
             if not error.is_verdict:
                 raise
             # A policy may protect such an object. The other Worlds of the namespace must still be reconciled.
-            log.warning("cannot delete the data of a deleted World in namespace %s: %s", namespace, error)
+            log.warning("the cleanup after a former World in namespace %s failed: %s", namespace, error)
         else:
             context.given_up.discard((place, uid))
 

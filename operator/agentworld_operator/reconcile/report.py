@@ -5,6 +5,7 @@ A status differs from what was written before, not from what a server with older
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -12,9 +13,13 @@ from typing import Any
 
 from agentworld_client import conditions as reasons
 from agentworld_client.conditions import TRUE, true, unknown
+from agentworld_client.judge import mark_unobserved
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.resources import MembershipKey
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.key_status import key_status
+from agentworld_operator.plan.keys import read_private_key
 from agentworld_operator.plan.status import invalid_status, validator_status, world_status
 from agentworld_operator.reconcile.context import Context, Snapshot
 from agentworld_operator.reconcile.events import (
@@ -28,7 +33,7 @@ from agentworld_operator.reconcile.events import (
 from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.reconcile.read import members_of
 from agentworld_operator.resources.objects import Object, annotation, name_of
-from agentworld_operator.resources.status import conditions_of, merge_patch, observed
+from agentworld_operator.resources.status import conditions_of, merge_patch, milliseconds_of, observed
 
 log = logging.getLogger(__name__)
 
@@ -51,9 +56,11 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
         if stored := snapshot.raw_validators.get(node.name):
             new = validator_status(facts, node, seen(stored))
             statuses.append((stored, new, [*validator_events(seen(stored), new, epoch=epoch)]))
-    for key in here.topology.keys:
+    referenced_ids = await asyncio.gather(*(_read_referenced_key_id(here, key) for key in here.topology.keys))
+    for key, referenced_id in zip(here.topology.keys, referenced_ids, strict=True):
         if stored := snapshot.raw_keys.get(key.name):
-            new = key_status(facts, key, seen(stored))
+            new = key_status(facts, key, seen(stored), referenced_key_id=referenced_id)
+            here.due_ms.append(milliseconds_of(new.get("progressDeadline")))
             statuses.append((stored, new, [*key_events(seen(stored), new)]))
     waiting = [(stored, status) for stored, status, _ in statuses if _only_counts(context, stored, status)]
     for stored, status, changes in statuses:
@@ -71,6 +78,21 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
     if len(waiting) > (chosen is not None):
         here.due_ms.append(context.pace.due_ms(here.now_ms))
     return told
+
+
+async def _read_referenced_key_id(here: Pass, key: MembershipKey) -> str:
+    """Return the id of the key in the Secret of ``spec.secretRef``, or an empty string if there is none.
+
+    The operator works with a copy of the key, so the Secret may be deleted or emptied without harm.
+    """
+    reference = key.spec.secret_ref
+    if reference is None:
+        return ""
+    secret = await here.context.kube.get("Secret", here.world.metadata.namespace, reference.name)
+    try:
+        return read_private_key(secret, reference.key, where=reference.name).key_id if secret else ""
+    except InvalidField:
+        return ""
 
 
 def _only_counts(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
@@ -101,6 +123,8 @@ async def report_invalid(context: Context, snapshot: Snapshot) -> None:
         elif raw["kind"] == "World":
             message = "; ".join(str(invalid) for invalid in snapshot.invalid.values())
         else:
+            outdated = "the World has an invalid manifest, so changes are not applied; see its conditions"
+            await _write(context, raw, _mark_outdated(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms()))
             continue
         status = invalid_status(raw, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
         events = world_events if raw["kind"] == "World" else key_events
@@ -115,13 +139,23 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
     if world is None:
         return
     message = f"the operator cannot reconcile this World, so changes are not applied and status is outdated: {cause}"
-    ready = unknown(reasons.READY, reasons.RECONCILE_FAILED, message)
+    unobserved = mark_unobserved(conditions_of(world), reasons.RECONCILE_FAILED)
     degraded = true(reasons.DEGRADED, reasons.RECONCILE_FAILED, message)
-    status = {**_with_conditions(world, [degraded, ready], now_ms=context.now_ms()), "phase": "Degraded"}
+    status = {**_with_conditions(world, [degraded, *unobserved], now_ms=context.now_ms()), "phase": "Degraded"}
     await _write(context, world, status, [*world_events(world, status)])
     for kind in ("Validator", "MembershipKey"):
         for member in members_of(name, await context.kube.find(kind, namespace)):
-            await _write(context, member, _with_conditions(member, [ready], now_ms=context.now_ms()))
+            status = _mark_outdated(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
+            await _write(context, member, status)
+
+
+def _mark_outdated(member: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:
+    """Return the status of a Validator or MembershipKey with all conditions Unknown, except a known fault."""
+    stored = conditions_of(member)
+    kinds = [kind for kind, row in stored.items() if (kind, row.get("status")) != (reasons.DEGRADED, TRUE)]
+    return _with_conditions(
+        member, [unknown(kind, reason, message) for kind in kinds or [reasons.READY]], now_ms=now_ms
+    )
 
 
 def _with_conditions(stored: Object, conditions: Sequence[reasons.Condition], *, now_ms: int) -> dict[str, Any]:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 
+from agentworld_client import conditions as reasons
+from agentworld_client.clock import timestamp
+from agentworld_client.judge import STALLED_MS
 from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.cluster import VALIDATOR_LABEL, NodePlan
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.pod_state import claim_of, stranded_since_ms
 from agentworld_operator.plan.pods import volume_claim
-from agentworld_operator.plan.volumes import plan_growth
+from agentworld_operator.plan.volumes import Growth, describe_pending_resize, plan_growth
 from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.resources.objects import (
     CHOSEN_CLASS,
@@ -22,8 +25,10 @@ from agentworld_operator.resources.objects import (
     is_deleting,
     is_name,
     label,
+    name_of,
     requested,
 )
+from agentworld_operator.resources.status import milliseconds_of
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +38,9 @@ GIVE_UP_MS = 300_000
 
 TRY_AGAIN_MS = 300_000
 """When a volume that could not grow is looked at again: nothing tells us what a person has changed about its class."""
+
+RESIZING_SINCE = "agentworld.dev/resizing-since"
+"""On a claim: when the operator first saw its pending resize. The deadline thus survives a restart of the operator."""
 
 _OTHER_CLASS = (
     'docs/kubernetes.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
@@ -47,8 +55,8 @@ class Volume:
     """The one to mount."""
     given_up: str = ""
     """The claim of one that was left on its machine."""
-    hindered: str = ""
-    """What keeps one that is nearly full from growing."""
+    problem: tuple[str, str] | None = None
+    """The reason and message for Degraded, if the volume is nearly full or stuck."""
 
 
 async def ensure_volume(here: Pass, node: NodePlan, status: NodeStatus | None, *, others_have_all: bool) -> Volume:
@@ -58,13 +66,15 @@ async def ensure_volume(here: Pass, node: NodePlan, status: NodeStatus | None, *
     """
     for name, claim in sorted(here.applier.ours("PersistentVolumeClaim").items()):
         if label(claim, VALIDATOR_LABEL) == node.name:
-            if is_deleting(claim) or await _replace_unmade(here, node, claim):
+            if is_deleting(claim):
+                return Volume(problem=_check_deletion(here, node, claim))
+            if await _replace_unmade(here, node, claim):
                 return Volume()
             if others_have_all and await _give_up(here, node, claim):
                 return Volume(given_up=name)
-            hindered = await _grow(here, node, claim, status)
+            growth = await _grow(here, node, claim, status)
             await _label(here, node, claim)
-            return Volume(claim=name, hindered=hindered)
+            return Volume(claim=name, problem=await _check_growth(here, node, name, growth))
     taken = here.applier.live("PersistentVolumeClaim", node.name) is not None
     name = f"{node.name}-{here.world.metadata.uid[:8]}" if taken else node.name
     stored = await here.applier.create(volume_claim(here.topology, node, name=name))
@@ -98,7 +108,7 @@ async def _replace_unmade(here: Pass, node: NodePlan, claim: Object) -> bool:
     return True
 
 
-async def _grow(here: Pass, node: NodePlan, claim: Object, status: NodeStatus | None) -> str:
+async def _grow(here: Pass, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:
     """Asks for a larger volume when the template does, or when it is nearly full and may grow; returns what hinders it.
 
     Whether it can is up to its storage class: the API server refuses the patch where that allows no expansion.
@@ -106,9 +116,8 @@ async def _grow(here: Pass, node: NodePlan, claim: Object, status: NodeStatus | 
     storage = here.topology.validator(node.name).spec.storage
     if bytes_of(storage.size) > bytes_of(requested(claim) or storage.size):
         await here.applier.try_patch(claim, _request(storage.size))
-        return ""
+        return Growth()
     growth = plan_growth(storage, claim, status)
-    hindered = growth.hindered
     if growth.request:
         log.info("the volume of %s is nearly full; it asks for %s", node.name, growth.request)
         try:
@@ -116,10 +125,43 @@ async def _grow(here: Pass, node: NodePlan, claim: Object, status: NodeStatus | 
         except KubernetesError as error:
             if not error.is_verdict:
                 raise
-            hindered = f"may not grow: {error.message}. {_OTHER_CLASS}"
-    if hindered:
+            return Growth(hindered=f"may not grow: {error.message}. {_OTHER_CLASS}")
+    return growth
+
+
+async def _check_growth(here: Pass, node: NodePlan, claim_name: str, growth: Growth) -> tuple[str, str] | None:
+    """Return the reason and message if a volume is nearly full and cannot grow, or if its resize is overdue."""
+    claim = here.applier.children["PersistentVolumeClaim"][claim_name]
+    pending = describe_pending_resize(claim)
+    noted = annotation(claim, RESIZING_SINCE)
+    since_ms = min(milliseconds_of(noted) or here.now_ms, here.now_ms)  # the clock may have been set back
+    wanted = timestamp(since_ms) if pending else ""
+    if wanted != noted:
+        await here.applier.try_patch(claim, {"metadata": {"annotations": {RESIZING_SINCE: wanted or None}}})
+    is_overdue = bool(pending) and _is_overdue(here, since_ms)
+    if growth.hindered and (is_overdue or not growth.may_resolve):
         here.due_ms.append(here.now_ms + TRY_AGAIN_MS)
-    return hindered
+        return reasons.VOLUME_NEARLY_FULL, f"the volume of {node.name} is nearly full and {growth.hindered}"
+    if is_overdue:
+        here.due_ms.append(here.now_ms + TRY_AGAIN_MS)
+        return reasons.VOLUME_STUCK, f"the volume of {node.name} {pending}"
+    return None
+
+
+def _check_deletion(here: Pass, node: NodePlan, claim: Object) -> tuple[str, str] | None:
+    """Return the reason and message if the deletion of a claim is overdue."""
+    if not _is_overdue(here, milliseconds_of(claim["metadata"].get("deletionTimestamp"))):
+        return None
+    return reasons.VOLUME_STUCK, (
+        f"claim {name_of(claim)} was deleted and is still Terminating, because a pod or a finalizer holds it."
+        f" {node.name} loses its data when its pod ends, and gets no new volume before the claim is gone"
+    )
+
+
+def _is_overdue(here: Pass, since_ms: int) -> bool:
+    """Return whether a wait is past its deadline, and schedule a reconcile for the deadline."""
+    here.due_ms.append(since_ms + STALLED_MS)
+    return here.now_ms >= since_ms + STALLED_MS
 
 
 async def _label(here: Pass, node: NodePlan, claim: Object) -> None:

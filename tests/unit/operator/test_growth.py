@@ -12,6 +12,8 @@ from agentworld_operator.plan.volumes import Growth, plan_growth
 from tests.unit.operator.harness import Harness, running
 
 NEARLY_FULL = NodeStatus(storage_used_percent=80)
+NO_LIMIT = "does not grow automatically: raise storage.size, or set storage.maxSize"
+NO_RESIZER = "has yet to grow to 15Gi: the storage driver has not resized it; see the events of its claim"
 GROWS = VolumeSpec(size="10Gi", max_size="40Gi")
 
 
@@ -24,7 +26,7 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("storage", "volume", "status", "plan"),
     [
-        (VolumeSpec(size="10Gi"), claim("10Gi"), NEARLY_FULL, Growth()),  # nobody has asked for it
+        (VolumeSpec(size="10Gi"), claim("10Gi"), NEARLY_FULL, Growth(hindered=NO_LIMIT)),
         (GROWS, claim("10Gi"), NodeStatus(storage_used_percent=79), Growth()),
         (GROWS, claim("10Gi"), None, Growth()),  # the node does not answer
         (GROWS, claim("10Gi"), NEARLY_FULL, Growth(request="15360Mi")),
@@ -33,7 +35,8 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
         (GROWS, claim("40Gi"), NEARLY_FULL, Growth(hindered="has reached storage.maxSize, 40Gi: raise it")),
         (GROWS, claim("50Gi"), NEARLY_FULL, Growth(hindered="has reached storage.maxSize, 40Gi: raise it")),  # by hand
         (GROWS, claim("20Gi"), NEARLY_FULL, Growth(request="30720Mi")),  # by hand, too
-        (GROWS, claim("15Gi", has="10Gi"), NEARLY_FULL, Growth()),  # it grows
+        (GROWS, claim("1Gi", has="10Gi"), NEARLY_FULL, Growth(request="15360Mi")),  # it got more than it requested
+        (GROWS, claim("15Gi", has="10Gi"), NEARLY_FULL, Growth(hindered=NO_RESIZER, may_resolve=True)),
         (
             GROWS,
             claim("15Gi", has="10Gi", waits="start the pod again"),
@@ -104,12 +107,53 @@ async def test_a_storage_class_that_allows_no_expansion_is_named_before_the_volu
     assert harness.outcome.again_seconds is not None, "a person may allow it, and nothing tells of that"
 
 
-async def test_without_a_limit_no_volume_grows_and_nobody_is_told() -> None:
+async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported() -> None:
     harness = await running(1)
     harness.nodes.used_percent = {"aurora-0": 99}
     await harness.settle()
     assert sizes(harness) == ["10Gi"]
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeNearlyFull")
+    assert harness.condition("Validator", "aurora-0", "Degraded") == ("True", "VolumeNearlyFull")
+
+
+@pytest.mark.parametrize(
+    ("storage", "used_percent", "reason"),
+    [({"maxSize": "20Gi"}, 99, "VolumeNearlyFull"), ({"size": "15Gi"}, 10, "VolumeStuck")],
+)
+async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
+    storage: dict[str, str], used_percent: int, reason: str
+) -> None:
+    harness = await running(1)
+    grown(harness)
+    harness.apply("World", "aurora", validators={"template": {"storage": storage}})
+    harness.nodes.used_percent = {"aurora-0": used_percent}
+    await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+    assert 0 < (harness.outcome.again_seconds or 0) <= 300
+    harness.restart()
+    harness.now_ms += 300_000
+    await harness.once()
+    assert harness.condition("World", "aurora", "Degraded") == ("True", reason)
+    assert "has yet to grow to 15" in harness.message("World", "aurora", "Degraded")
+    grown(harness)
+    harness.nodes.used_percent = {}
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+    harness.apply("World", "aurora", validators={"template": {"storage": {"size": "18Gi"}}})
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "each resize has its deadline"
+
+
+async def test_a_claim_that_stays_terminating_is_reported_after_five_minutes() -> None:
+    harness = await running(1)
+    protection = {"metadata": {"finalizers": ["kubernetes.io/pvc-protection"]}}
+    harness.kube.merge("PersistentVolumeClaim", "aurora-0", protection)
+    harness.kube.remove("PersistentVolumeClaim", "aurora-0")
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+    harness.now_ms += 300_000
+    await harness.once()
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "VolumeStuck")
 
 
 @pytest.mark.slow

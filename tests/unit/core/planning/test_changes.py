@@ -30,7 +30,9 @@ def settled(case: Case) -> bool:
 
 @pytest.mark.parametrize("case", EDITS, ids=lambda case: case.name)
 def test_an_edit_is_judged_as_the_schema_judges_it(case: Case) -> None:
-    violations = check_change(parse_manifest(case.before), parse_manifest(case.manifest), settled=settled(case))
+    old, new = parse_manifest(case.before), parse_manifest(case.manifest)
+    unknown_key_ids = (case.before or {}).get("status", {}).get("unknownKeyIds", ())
+    violations = check_change(old, new, settled=settled(case), unknown_key_ids=unknown_key_ids)
 
     if case.says:
         assert any(case.says in violation.message for violation in violations)

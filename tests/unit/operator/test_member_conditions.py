@@ -1,0 +1,147 @@
+"""The conditions of MembershipKeys and Validators never show the unknown as healthy, and each wait has a deadline."""
+
+from __future__ import annotations
+
+import base64
+
+import pytest
+
+from agentworld_client.keys import generate
+from tests.unit.operator.fake_nodes import secret
+from tests.unit.operator.harness import Harness, running
+
+KEY = ("MembershipKey", "aurora-0")
+VALIDATOR = ("Validator", "aurora-0")
+HEALTHY = ("False", "AsExpected")
+FIVE_MINUTES_MS = 300_000
+
+
+async def stop_nodes(harness: Harness, cause: str) -> None:
+    if cause == "NodesUnreachable":
+        harness.nodes.unreachable = list(harness.nodes.nodes)
+    else:
+        harness.apply("World", "aurora", **{cause.lower(): True})
+    await harness.settle()
+
+
+async def wait_five_minutes(harness: Harness) -> None:
+    harness.now_ms += FIVE_MINUTES_MS
+    await harness.once()
+
+
+@pytest.mark.parametrize("cause", ["NodesUnreachable", "Hibernated", "Paused"])
+async def test_a_rotation_that_cannot_start_says_what_it_waits_for(cause: str) -> None:
+    harness = await running(1)
+    await stop_nodes(harness, cause)
+    assert harness.condition(*KEY, "Rotating") == HEALTHY, "no rotation was requested"
+    harness.apply(*KEY, generation=2)
+    await harness.settle()
+    assert harness.condition(*KEY, "Rotating") == ("True", cause)
+    assert harness.status(*KEY)["activeGeneration"] == 1
+    assert harness.condition(*KEY, "Ready") == (("True", "AsExpected") if cause == "Paused" else ("Unknown", cause))
+
+
+async def test_a_scheduled_rotation_that_is_due_while_no_node_answers_is_pending() -> None:
+    harness = await running(1)
+    harness.apply(*KEY, rotation={"interval": "1h", "overlap": "1m"})
+    await stop_nodes(harness, "NodesUnreachable")
+    harness.now_ms += 3_600_000
+    await harness.once()
+    assert harness.condition(*KEY, "Rotating") == ("True", "NodesUnreachable")
+
+
+async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_operator_restarts() -> None:
+    harness = await running(1)
+    await stop_nodes(harness, "NodesUnreachable")
+    harness.apply(*KEY, generation=2)
+    await harness.once()
+    assert harness.condition(*KEY, "Degraded") == HEALTHY
+    harness.restart()
+    await wait_five_minutes(harness)
+    assert harness.condition(*KEY, "Degraded") == ("True", "ProgressDeadlineExceeded")
+    assert "no node answers" in harness.message(*KEY, "Degraded")
+    harness.nodes.unreachable = []
+    await harness.settle()
+    await wait_five_minutes(harness)
+    assert harness.condition(*KEY, "Rotating") == ("True", "Overlap")
+    assert harness.condition(*KEY, "Degraded") == HEALTHY, "the overlap is not a stall"
+    await stop_nodes(harness, "NodesUnreachable")
+    assert harness.condition(*KEY, "Rotating") == ("Unknown", "NodesUnreachable")
+
+
+async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause() -> None:
+    harness = await running(1)
+    await stop_nodes(harness, "NodesUnreachable")
+    harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
+    await harness.once()
+    await wait_five_minutes(harness)
+    assert harness.condition(*KEY, "Degraded") == ("True", "RevocationStalled")
+    assert "no node answers" in harness.message(*KEY, "Degraded")
+
+
+async def test_the_members_of_an_invalid_world_do_not_stay_healthy() -> None:
+    harness = await running(1)
+    harness.apply("World", "aurora", sequencer={"leaseDuration": "1s"})
+    harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
+    await harness.settle()
+    assert harness.condition(*KEY, "RevocationsConverged") == ("Unknown", "InvalidSpec")
+    assert harness.condition(*VALIDATOR, "Ready") == ("Unknown", "InvalidSpec")
+
+
+async def test_two_rotations_between_two_syncs_create_one_key() -> None:
+    harness = await running(1)
+    harness.apply(*KEY, generation=3)
+    await harness.settle()
+    assert harness.member_keys("aurora-0") == [1, 3]
+    assert harness.status(*KEY)["activeGeneration"] == 3
+
+
+async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_next_generation() -> None:
+    harness, first, second = Harness(), generate(), generate()
+    harness.kube.put(secret("mine", private_pem=first.pem()))
+    harness.apply(*KEY, world="aurora", validator="aurora-0", secretRef={"name": "mine"})
+    harness.apply("World", "aurora", validators={"replicas": 1})
+    await harness.settle()
+    assert harness.condition(*KEY, "Degraded") == HEALTHY
+    harness.kube.merge("Secret", "mine", {"data": {"private.pem": base64.b64encode(second.pem()).decode()}})
+    await harness.settle()
+    assert harness.condition(*KEY, "Degraded") == ("True", "SecretChanged")
+    assert harness.status(*KEY)["activeKeyId"] == first.key_id
+    harness.apply(*KEY, generation=2)
+    await harness.settle()
+    assert harness.condition(*KEY, "Degraded") == HEALTHY
+    assert harness.status(*KEY)["activeKeyId"] == second.key_id
+    # Now the generation is raised before the secret store has written the next key.
+    harness.apply(*KEY, generation=3)
+    await harness.settle()
+    assert harness.condition(*KEY, "Degraded") == ("True", "InvalidKey")
+    assert harness.status(*KEY)["activeKeyId"] == second.key_id
+
+
+async def test_the_status_lists_a_mistyped_key_id_so_that_it_can_be_removed() -> None:
+    harness = await running(1)
+    harness.apply(*KEY, revoked=[{"keyId": "0" * 32}])
+    await harness.settle()
+    assert harness.status(*KEY)["unknownKeyIds"] == ["0" * 32]
+    await stop_nodes(harness, "NodesUnreachable")
+    assert harness.status(*KEY)["unknownKeyIds"] == ["0" * 32]
+    harness.apply(*KEY, revoked=[])
+    await harness.settle()
+    assert harness.condition(*KEY, "RevocationsConverged") == ("True", "AsExpected")
+    assert "unknownKeyIds" not in harness.status(*KEY)
+
+
+@pytest.mark.parametrize("state", ["Pending", "Terminating"])
+async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(
+    state: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness = await running(1)
+    if state == "Terminating":
+        harness.kube.merge("Pod", "aurora-0", {"metadata": {"finalizers": ["example.com/stuck"]}})
+    monkeypatch.setattr(harness.nodes, "step", lambda: None)  # the kubelet does nothing
+    harness.kube.remove("Pod", "aurora-0")
+    await harness.settle()
+    assert harness.condition(*VALIDATOR, "Degraded") == HEALTHY
+    await wait_five_minutes(harness)
+    assert harness.condition(*VALIDATOR, "Degraded") == ("True", "ProgressDeadlineExceeded")
+    assert state in harness.message(*VALIDATOR, "Degraded")
