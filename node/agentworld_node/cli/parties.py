@@ -24,13 +24,13 @@ from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import check_id, id_like
+from agentworld_core.ledger.early_votes import EarlyVotes
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP, World
 from agentworld_core.membership.addresses import check_address, is_loopback
 from agentworld_core.membership.cards import Card, Invitation, read_invitation
 from agentworld_core.membership.directory import governance_of, is_shared
 from agentworld_core.membership.drafts import Draft, bare, printable, read_draft, same_document
-from agentworld_core.membership.early_votes import EarlyVotes
 from agentworld_core.membership.parties import address_of, governance_keys, loopback_warnings, parties, risks
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.cluster import Topology

@@ -17,10 +17,10 @@ from agentworld_client.clock_skew import find_skews
 from agentworld_client.signatures import governance_signers
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
+from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import Invitation
 from agentworld_core.membership.drafts import Draft, bare, read_draft
-from agentworld_core.membership.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_founded_together
