@@ -119,6 +119,7 @@ REVOCATION_CONVERGED = "RevocationConverged"
 REVOCATION_STALLED = "RevocationStalled"
 BEAT_POSTPONED = "BeatPostponed"
 EQUIVOCATION = "Equivocation"
+GENESIS_MISMATCH = "GenesisMismatch"
 DEAD_LETTERS_REPLAYED = "DeadLettersReplayed"
 OTHER_OPERATOR = "OtherOperator"
 

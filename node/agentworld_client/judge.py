@@ -14,6 +14,7 @@ from agentworld_client import clock_skew
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import parse_time, timestamp
 from agentworld_client.conditions import FALSE, TRUE, Condition, Stored, false, listing, true, unknown
+from agentworld_client.genesis_mismatch import describe_mismatch
 from agentworld_client.membership_driver import MembershipPass, Observation
 from agentworld_client.status import (
     CONTINUE_AT,
@@ -422,6 +423,8 @@ def _beginning(now: Situation, found: Sequence[Condition]) -> Iterator[Condition
 
 def _faults(now: Situation) -> Iterator[tuple[str, str]]:
     """Yields reason and message of what is wrong with blocks, keys and members."""
+    if mismatch := describe_mismatch(now.statuses.values(), is_party=bool(now.topology.party)):
+        yield reasons.GENESIS_MISMATCH, mismatch
     if lost := _lost_blocks(now):
         yield reasons.BLOCKS_LOST, lost
     problems = [f"{name}: {problem}" for name, problem in sorted(now.wrong_keys.items())]

@@ -9,21 +9,22 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.genesis_mismatch import describe_mismatch
+from agentworld_client.status import MemberSeen
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.signing import add_signature, unsigned
-from agentworld_node.consensus.board import FOUNDING
 from agentworld_node.ledger.data_folder import VOTES
 from agentworld_node.local.genesis_replacement import set_aside_genesis_data
 from agentworld_node.network.port import Peer
 from agentworld_node.status import StatusReporter
 from agentworld_node.sync import finding, genesis_check
-from agentworld_node.sync.genesis_check import GenesisCheck
+from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
 from tests.memory_network import MemoryHub
 from tests.unit.membership.founders import Founders
+from tests.unit.membership.parties import Shared, SharedPoller
 from tests.unit.node.material import PARAMETERS, Material, next_epoch, peer_id, registrations, signer
 from tests.unit.node.running import eventually, memory_world
 
@@ -104,3 +105,20 @@ async def test_complete_directories_with_different_signatures_do_not_split_a_wor
         await eventually(lambda: all(ledger.directory_at(ledger.height + 1).epoch == 2 for ledger in ledgers))
         await world.commit("v1", registrations(1, prefix="b")[1])
         assert ledgers[0].directory(2) == ledgers[1].directory(2)
+
+
+@pytest.mark.slow
+async def test_the_status_of_a_party_names_the_mismatch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    report = SharedPoller._report
+
+    def report_with_mismatch(*arguments):
+        status = report(*arguments)
+        member = MemberSeen(node_id="bo-0", other_genesis_hash="ab" * 32)
+        return status and dataclasses.replace(status, members=(member,))
+
+    monkeypatch.setattr(SharedPoller, "_report", report_with_mismatch)
+    world = Shared(tmp_path, ("ada", "bo"))
+    await world.rounds(2)
+    reason, message = world["ada"].condition("Degraded")
+    assert reason == "GenesisMismatch"
+    assert f"{'ab' * 32} at bo-0" in message
