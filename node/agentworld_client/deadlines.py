@@ -117,6 +117,8 @@ def _identify(now: Situation, wait: Condition) -> str:
         state = wait.message.partition(";")[0]  # the remedy grows when NodesPending becomes RevocationStalled
     else:
         state = wait.message
+    if wait.reason in (reasons.STARTING, reasons.JOINING, reasons.ROLLING, reasons.NODES_PENDING):
+        state = " ".join([state, *sorted(now.startups.values())])  # a long migration or rebuild is progress
     return content_id(f"{wait.type} {state}".encode())[:16]
 
 

@@ -70,6 +70,8 @@ class Situation(Observation):
     """A height that the world is known to have had; 0 before its first block."""
     restarting: Collection[str] = ()
     """Validators that were stopped or started on purpose a moment ago, and have yet to answer."""
+    startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The rounded progress of the nodes that are loading their data directories, by name."""
 
     def can_vote(self, node: NodePlan) -> bool:
         """True when the node is a member, at the head, and has a key that counts."""
@@ -121,11 +123,11 @@ class Situation(Observation):
 
     def describe_silent(self, node: NodePlan) -> str:
         """Returns the name of a node that does not answer, with what its home knows of it."""
-        return f"{node.name} (does not answer)"
+        return f"{node.name} ({self.explain_silence(node.name)})"
 
-    def explain_silence(self, name: str) -> str:  # noqa: ARG002 - Kubernetes knows more about the pod
+    def explain_silence(self, name: str) -> str:
         """Return the known reason why a node does not answer."""
-        return "does not answer"
+        return f"starting: {self.startups[name]}" if name in self.startups else "does not answer"
 
     def describe_own_skew(self, skew: clock_skew.ClockSkew) -> str:
         """Return the sentence about the wrong clock of one of this World's own nodes."""

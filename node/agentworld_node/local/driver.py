@@ -21,7 +21,7 @@ from agentworld_client.judge import Situation
 from agentworld_client.kept_keys import as_applied, seal
 from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
 from agentworld_client.signatures import draft_of_genesis, governance_signers, make_genesis, with_signatures
-from agentworld_client.startup import Startup
+from agentworld_client.startup import round_progress
 from agentworld_client.status import NodeStatus, height_to_have, reached_height
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -54,11 +54,6 @@ class Pass(Situation):
     acted: bool = False
     faults: tuple[tuple[str, str], ...] = ()
     """Reason and message of what is wrong and only this machine can see."""
-    startups: Mapping[str, Startup] = dataclasses.field(default_factory=dict)
-    """The progress of the nodes that are loading their data directories, by node id."""
-
-    def describe_silent(self, node: NodePlan) -> str:
-        return f"{node.name} (starting)" if node.node_id in self.startups else super().describe_silent(node)
 
     def how_to_sign(self, draft: Draft) -> str:
         file = shlex.quote(str(self.folder / UNSIGNED / draft.file_name))
@@ -151,7 +146,11 @@ class WorldDriver:
             reached=self._reached(topology.world, answers),
             restarting=[node.name for node in topology.members if self._fleet.is_restarting(node.node_id)],
             folder=self._home.folder,
-            startups=self._poller.startups,
+            startups={
+                node.name: round_progress(self._poller.startups[node.node_id].description)
+                for node in topology.nodes
+                if node.node_id in self._poller.startups
+            },
             faults=tuple(
                 (reasons.FOREIGN_OBJECT, f"{item.node_id} runs another world: its genesis is {item.genesis_hash}")
                 for item in self._poller.reachable()

@@ -10,6 +10,7 @@ from agentworld_client.clock import moment_text
 from agentworld_client.conditions import TRUE, dated, true
 from agentworld_client.deadlines import check_deadlines
 from agentworld_client.judge import judge, one_of_each
+from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of
@@ -105,7 +106,7 @@ def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> Nod
     report = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
     process = fleet.process(node.node_id)
     config = next((config for config in fleet.configs if config.node_id == node.node_id), None)
-    phase, message = _phase(node, seen, fleet, report, answered=node.name in seen.statuses)
+    phase, message = _phase(node, seen, fleet, report, startup=poller.startups.get(node.node_id))
     return NodeState(
         name=node.name,
         node_id=node.node_id,
@@ -142,17 +143,17 @@ def _others(seen: Pass) -> Iterator[MemberState]:
             )
 
 
-def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, answered: bool) -> tuple[str, str]:
+def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, startup: Startup | None) -> tuple[str, str]:
     process = fleet.process(node.node_id)
     if seen.is_suspended(node):
         return "Stopped" if seen.topology.world.spec.hibernated else "Suspended", ""
     if process is None or has_left(node, seen):
         return "Stopped", ""
-    if (startup := seen.startups.get(node.node_id)) is not None:
+    if startup is not None:
         if startup.is_stalled:
             return "Failed", f"{startup.description}; see {fleet.log_file(node.node_id)}"
         return "Starting", startup.description
-    if not answered:
+    if node.name not in seen.statuses:
         why = process.trouble or ("" if process.is_young else "does not answer")
         return ("Failed", f"{why}; see {fleet.log_file(node.node_id)}") if why else ("Starting", "")
     if node.leaving:

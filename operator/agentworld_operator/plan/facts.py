@@ -40,8 +40,6 @@ class WorldFacts(Situation):
     observers: Mapping[str, PodFacts] = dataclasses.field(default_factory=dict)
     observer_address: str = ""
     """Where nodes from outside of the cluster reach the observers."""
-    startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """The progress of the nodes that are loading their data directories, by pod name."""
     strangers: tuple[str, ...] = ()
     """Pods that speak under an identity that is over: nothing that they say counts."""
     held: Mapping[str, HeldKeys] = dataclasses.field(default_factory=dict)
@@ -120,13 +118,13 @@ class WorldFacts(Situation):
 
     def describe_silent(self, node: NodePlan) -> str:
         if node.name in self.startups:
-            return f"{node.name} (starting: {self.startups[node.name]})"
+            return super().describe_silent(node)
         place = self.pod(node.name).place or "a machine"
         return f"{node.name} (does not answer, on {place})" if self.is_silent(node) else node.name
 
     def explain_silence(self, name: str) -> str:
         pod = {**self.pods, **self.gateways, **self.observers}.get(name)
-        if pod is not None and pod.started:
+        if name in self.startups or (pod is not None and pod.started):
             return super().explain_silence(name)
         return f"has not started (see `kubectl -n {self.topology.world.metadata.namespace} describe pod {name}`)"
 

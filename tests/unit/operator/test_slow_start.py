@@ -4,12 +4,11 @@ import pytest
 
 from agentworld_client.startup import Startup
 from agentworld_operator.reconcile.world import has_news, reconcile_world
-from tests.unit.operator.harness import running
+from tests.unit.operator.harness import Harness, running
 
 
-async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest.MonkeyPatch) -> None:
-    harness = await running(4)
-    find_node, startups = harness.nodes._at, {"aurora-1": Startup("rebuilding, 43%")}
+def answer_as_starting(harness: Harness, startups: dict[str, Startup], monkeypatch: pytest.MonkeyPatch) -> None:
+    find_node = harness.nodes._at
 
     def find_started_node(address: str) -> object:
         node = find_node(address)
@@ -18,6 +17,12 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest
         return node
 
     monkeypatch.setattr(harness.nodes, "_at", find_started_node)
+
+
+async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = await running(4)
+    startups = {"aurora-1": Startup("rebuilding, 43%")}
+    answer_as_starting(harness, startups, monkeypatch)
     await harness.settle()
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "Starting")
     assert harness.message("Validator", "aurora-1", "Ready") == "its node is starting: rebuilding, 40%"
@@ -33,3 +38,19 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest
     harness.nodes.unreachable = ["aurora-1"]
     await harness.settle()
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "NodesUnreachable")
+
+
+async def test_progress_extends_the_deadline_of_a_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    startups: dict[str, Startup] = {}
+    harness = await running(1)
+    harness.kube.merge("World", "aurora", {"spec": {"validators": {"replicas": 2}}})
+    answer_as_starting(harness, startups, monkeypatch)
+    for percent in (10, 20, 30):
+        startups["aurora-1"] = Startup(f"migrating, {percent}%")
+        await harness.settle()
+        assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
+        harness.now_ms += 299_000
+    harness.now_ms += 2_000
+    await harness.settle()
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "ProgressDeadlineExceeded")
+    assert "aurora-1: starting: migrating, 30%" in harness.message("World", "aurora", "Degraded")
