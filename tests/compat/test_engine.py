@@ -1,0 +1,28 @@
+"""The installed wasmtime gives the results and uses the fuel that existing worlds were made with."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from agentworld_sandbox import WasmSandbox
+from tests.compat.engine_vectors import CASES, VECTORS
+
+RECORDED = json.loads(VECTORS.read_text(encoding="utf-8"))
+SLOW = ("replay of rules.tar.xz",)
+
+
+@pytest.fixture(scope="module")
+def sandbox():
+    return WasmSandbox()
+
+
+@pytest.mark.usefixtures("with_and_without_native")
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.slow] if name in SLOW else []) for name in CASES]
+)
+def test_a_call_has_its_recorded_outcome(sandbox, name):
+    if name.startswith("recursion") and name not in RECORDED:
+        pytest.skip("no depth is recorded for this platform; run `python -m tests.compat.engine_vectors`")
+    assert CASES[name](sandbox) == RECORDED[name], "this would split worlds: see docs/develop/updating-wasmtime.md"
