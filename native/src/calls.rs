@@ -17,7 +17,7 @@ use crate::cbor::{Done, Stop};
 use crate::row::Speculation;
 
 /// The version of wasmtime whose headers say what is declared here, and the sizes of what its functions fill.
-const FORM: (&str, [usize; 3]) = ("50.0.1", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
+const FORM: (&str, [usize; 3]) = ("51.0.0", [size_of::<Instance>(), size_of::<Export>(), size_of::<Value>()]);
 const INTERRUPTED: u8 = 10;
 
 // As `agentworld_core.world.modules.sandbox` has them.
