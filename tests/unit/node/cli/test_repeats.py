@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from agentworld.tracebacks import format_failure
 from agentworld_node.cli.following import told, trouble_of
 from agentworld_node.cli.repeats import MAX_KINDS, PAUSE_SECONDS, Repeats
 
@@ -59,3 +60,15 @@ def test_trouble_is_the_same_for_all_who_meet_with_it(
     assert (found is None) == (trouble is None)
     assert (trouble or "") in (found or "")
     assert told({"kind": kind, "payload": payload}).style == style
+
+
+def test_a_failure_is_the_same_trouble_whichever_row_was_read() -> None:
+    def trouble(line: int, key: str) -> str | None:
+        detail = format_failure(
+            [("town.py", line, "pay")], "KeyError: 'age'", f"last row read: rows('people')[{key!r}]"
+        )
+        return trouble_of(
+            {"kind": "module.call_failed", "payload": {"module_id": "a", "detail": detail, "code": "trap"}}
+        )
+
+    assert trouble(7, "ada") == trouble(7, "bob") != trouble(8, "bob")
