@@ -111,6 +111,7 @@ REQUESTS = {
     "compare_checkpoints": ("compare_set", "set_difference"),
     "get_revocations": (DIGEST, "revocations"),
     "get_evidence": (DIGEST, "evidence"),
+    "get_votes": ("get_votes", "vote_report"),
     "get_writer": (NOTHING, "writer"),
     "prepare_writer": ("writer_transfer", "readiness"),
     "take_writer": ("writer_transfer", "writer"),

@@ -17,6 +17,7 @@ from agentworld_core.consensus.certificates import certificate_of
 from agentworld_core.consensus.equivocation import evidence_of
 from agentworld_core.consensus.height import draft_proposal, draft_vote
 from agentworld_core.consensus.offers import ProposalOffer
+from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
 from agentworld_core.content import Contents, GetContents
 from agentworld_core.hashing import EMPTY_HASH, content_id, digest
 from agentworld_core.ids import peer_id_of
@@ -280,9 +281,15 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "two actions in one message", Actions(world.actions[:2])
     yield "the client and the sender of one key", ActionOrigins((world.actions[0].public_key,), (7,), (12,))
     yield "a block with one action", preview_of(7, world.actions[0].timestamp_ms, world.actions[:1])
+    yield from _notice_samples(world)
+    yield from _stored_samples(world)
+
+
+def _notice_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "an action that timed out", Omissions(7, (Omission(world.actions[0].action_id, "town", True),))
     yield "a beat that raised an error", Omission(None, None, False)
-    yield from _stored_samples(world)
+    yield "the votes of validator a", GetVotes(world.polka[0].world_id, "a")
+    yield "a node that holds one prevote of a", VoteReport(world.polka[0].height, True, world.polka[:1], ())
 
 
 def _stored_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:

@@ -22,6 +22,7 @@ from agentworld_core.consensus.events import (
     VoteDurable,
 )
 from agentworld_core.consensus.height import TERM_STEP, TermCatchUp
+from agentworld_core.consensus.recovery import VoteRecovery
 from agentworld_core.consensus.schedule import Proposers
 from agentworld_core.errors import KeyRevoked, StateMismatch
 from agentworld_core.ledger import validate
@@ -51,6 +52,7 @@ from tests.simulation.storms import (
     four_that_change,
     four_that_hand_over,
     heavy_ones,
+    losing_disks,
     taking_turns_with_a_liar,
 )
 from tests.simulation.world import Adjust, as_drawn
@@ -109,6 +111,10 @@ def forget_the_lock(patch: pytest.MonkeyPatch) -> None:
         self.locked = self.valid = None
 
     patch.setattr(voting.HeightVoting, "restore", without_lock)
+
+
+def ignore_reported_votes(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(VoteRecovery, "note_heard", lambda *_: False)
 
 
 # Counting
@@ -414,6 +420,7 @@ BUGS = (
     Bug("forgets its votes in a crash", ("SIGN",), ForgetsItsVotes, where=four_in_a_storm),
     Bug("forgets its proposals in a crash", ("SIGN",), ForgetsItsProposals, where=four_on_slow_disks),
     Bug("forgets its lock in a crash", ("LOCK", "AGREEMENT"), patch=forget_the_lock, where=four_in_a_disaster),
+    Bug("ignores the votes that its peers report", ("SIGN",), patch=ignore_reported_votes, where=losing_disks(3)),
     Bug("takes a majority for a quorum", ("CERTIFICATE",), patch=majority_quorum, where=five_with_a_twin),
     Bug("forks by a majority", ("AGREEMENT", "SIGN"), patch=majority_without_a_witness, where=five_with_a_twin),
     Bug("is content with one vote less", ("CERTIFICATE",), patch=one_less, where=four_in_a_storm),

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from agentworld_core.consensus.events import PersistVote
+from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.membership.directory import CRASH, DirectoryChanges
 from agentworld_core.messages import Directory
 from tests.simulation.node import GENERATIONS, LEASE, SimNode, key_of
+from tests.simulation.oracles import needed_weight
 from tests.unit.core.membership.worlds import member, statement, successor, with_member, without_member
 
 if TYPE_CHECKING:
@@ -24,6 +27,7 @@ class Chaos:
         self.rng = world.kernel.rng("chaos")
         self.running = True
         self.steps = 0
+        self.restored: SimNode | None = None
         self.governed: list[Directory] = []
 
     def step(self) -> None:
@@ -107,7 +111,8 @@ class Chaos:
     # Nodes
 
     def _stop(self, node: SimNode, down_ms: int) -> None:
-        if node.up:
+        # A restart could erase the only copy of a forgotten vote, while a frame with that vote is still on its way.
+        if node.up and (node is self.restored or not self._is_recovering()):
             node.crash()
             self.kernel.after(down_ms, node.boot_if_down)
 
@@ -139,6 +144,53 @@ class Chaos:
         node = self.rng.choice(self.world.nodes)
         node.disk.slow_until = self.kernel.now + self.rng.choice((2000, 6000))
         self.kernel.note(node.end, "disk slow", f"until {node.disk.slow_until}")
+
+    # Lost disks, within the assumptions of "A validator without its votes" in docs/protocol/consensus.md
+
+    def _lost_disk(self) -> None:
+        if (node := self._dispensable_node()) is not None:
+            self._restore(node, records_kept=0)
+
+    def _stale_disk(self) -> None:
+        """Restore a copy that is older than a vote which all others hold. A newer one looks like a restart."""
+        if (node := self._dispensable_node()) is None:
+            return
+        others = [other for other in self.world.nodes if other is not node]
+        widely_heard = [
+            index
+            for index, record in enumerate(node.disk.records)
+            if isinstance(record, PersistVote) and all(record.vote.signature in other.heard_votes for other in others)
+        ]
+        if widely_heard:
+            newest_copy = widely_heard[-1]
+            self._restore(node, records_kept=self.rng.choice((newest_copy, self.rng.randint(0, newest_copy))))
+
+    def _dispensable_node(self) -> SimNode | None:
+        """Choose a validator that is never the only one in which two quorums overlap, while all nodes are running."""
+        nodes = self.world.nodes
+        if self._is_recovering() or not all(node.up and node.paused_until <= self.kernel.now for node in nodes):
+            return None
+        node = self.rng.choice(nodes)
+        for directory in (self.world.first_directory, *self.governed):
+            weights = {item.member_id: item.weight for item in directory.members}
+            if weights.get(node.name, 0) >= 2 * needed_weight(directory) - sum(weights.values()):
+                return None
+        # A world without earlier votes looks like a new one, in which a quorum is enough.
+        founders = [other for other in nodes if other.name in self.world.scenario.members]
+        return node if all(0 < other.vote_record().first_height <= other.chain.height for other in founders) else None
+
+    def _restore(self, node: SimNode, *, records_kept: int) -> None:
+        self.restored = node
+        self.world.oracles.disk_lost(node)
+        self._stop(node, self.rng.choice((1, 300, 3000)))
+        del node.disk.records[records_kept:]
+        self.world.net.flush()
+        self.kernel.note(node.end, "disk lost", f"{records_kept} records are left")
+        self.kernel.reach("returned with a stale disk" if records_kept else "returned with an empty disk")
+
+    def _is_recovering(self) -> bool:
+        node = self.restored
+        return node is not None and not (node.up and node.engine.recovery_state is RecoveryState.DONE)
 
     # The lease
 

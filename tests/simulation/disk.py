@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from agentworld_core.consensus.events import PersistVote
+from agentworld_core.consensus.events import MarkVoteRecord, PersistVote
 from agentworld_core.messages import BlockBundle, ProposalBody, Revocation
 from tests.simulation.kernel import Kernel
 
-Record = PersistVote | ProposalBody | Revocation | BlockBundle
+Record = PersistVote | ProposalBody | Revocation | BlockBundle | MarkVoteRecord
 _SYNC_MS = (1, 2, 5, 40, 250)
 _SLOW_SYNC_MS = (250, 900, 2000)
 

@@ -8,11 +8,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from agentworld_core.codec import decode, decode_value
+from agentworld_core.consensus.vote_reports import VoteReport
 from agentworld_core.messages import PREVOTE, Blocks, Directory, ProposalBody, Revocation, Vote
 
 Frame = tuple[str, bytes]
 MARKS_KEPT = 60
-CHATTER = ("head", "want")
+CHATTER = ("head", "want", "get-votes")
 """Messages that are sent again and again and rarely tell anything; left out of a history unless it is a full one."""
 
 
@@ -92,6 +93,9 @@ def describe(frame: Frame) -> tuple[str, int]:
         case "blocks":
             heights = [bundle.block.height for bundle in decode(Blocks, data).bundles]
             return f"{heights[0]}..{heights[-1]}" if heights else "none", heights[-1] if heights else 0
+        case "report":
+            report = decode(VoteReport, data)
+            return f"at {report.height}: {len(report.votes)} votes, {len(report.proposals)} proposals", report.height
         case "directory":
             directory = decode(Directory, data)
             return f"epoch {directory.epoch}: " + ", ".join(f"{m.member_id}x{m.weight}" for m in directory.members), 0

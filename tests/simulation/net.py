@@ -13,6 +13,10 @@ SLOWEST_LINK_MS = 150
 Deliver = Callable[[str, Frame], str]
 
 
+UNSIGNED = ("get-votes", "report")
+"""Frames that only the transport protects. TLS would detect their damage, so they are never garbled."""
+
+
 class Net:
     """Delivers frames between named ends; a frame is a kind and bytes, so that encoding is always exercised."""
 
@@ -25,6 +29,7 @@ class Net:
         self._cut: set[tuple[str, str]] = set()
         self._clogged: dict[str, int] = {}
         self._extra: dict[tuple[str, str], int] = {}
+        self._flushes = 0
         self.set_conditions(conditions)
 
     def attach(self, end: str, deliver: Deliver) -> None:
@@ -72,6 +77,10 @@ class Net:
             self._clogged = {}
             self._kernel.note("net", "joins", "")
 
+    def flush(self) -> None:
+        """Lose every frame that is on its way."""
+        self._flushes += 1
+
     def broadcast(self, source: str, frame: Frame) -> None:
         """Sends a frame to all other ends."""
         kernel = self._kernel
@@ -99,7 +108,7 @@ class Net:
         copies = 1
         if fate < self._repeated:
             copies = 2
-        elif fate < self._garbled:
+        elif fate < self._garbled and frame[0] not in UNSIGNED:
             frame = (frame[0], self._garble(frame[1]))
         conditions = self._conditions
         for _ in range(copies):
@@ -115,10 +124,10 @@ class Net:
             if sent is not None:
                 leg = Leg(target, self._kernel.now + delay)
                 sent.legs.append(leg)
-            self._kernel.after(delay, functools.partial(self._arrive, source, target, frame, leg))
+            self._kernel.after(delay, functools.partial(self._arrive, source, target, frame, leg, self._flushes))
 
-    def _arrive(self, source: str, target: str, frame: Frame, leg: Leg | None) -> None:
-        fate = self._ends[target](source, frame)
+    def _arrive(self, source: str, target: str, frame: Frame, leg: Leg | None, flushes: int) -> None:
+        fate = self._ends[target](source, frame) if flushes == self._flushes else "lost"
         if leg is not None and fate:
             leg.fate = fate
 

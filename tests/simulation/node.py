@@ -24,6 +24,8 @@ from agentworld_core.consensus.events import (
     Event,
     HeightStarted,
     LeaseObserved,
+    MarkVoteRecord,
+    PeersAsked,
     PersistProposal,
     PersistVote,
     ProposalDurable,
@@ -36,9 +38,13 @@ from agentworld_core.consensus.events import (
     ValidateProposal,
     VoteDurable,
     VoteReceived,
+    VoteRecord,
+    VoteReportReceived,
     WorkPending,
 )
+from agentworld_core.consensus.recovery import RecoveryState
 from agentworld_core.consensus.schedule import WRITER_ATTEMPTS
+from agentworld_core.consensus.vote_reports import VoteReport, verify_report
 from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.validate import check_committed
 from agentworld_core.membership.directory import check_next_directory, find_member
@@ -76,6 +82,7 @@ TIMEOUTS = Timeouts(
 LEASE = LeaseTimings(duration_ms=3000, renew_deadline_ms=2000, retry_period_ms=400)
 TRANSFER_MS = 2000
 MOST_WAITING = 64
+REPORT_GRACE_MS = 500
 BUNDLES_AT_ONCE = 4
 GENERATIONS = 4
 
@@ -139,8 +146,13 @@ class SimNode:
             block_interval_ms=self.world.scenario.block_interval_ms,
             timeouts=TIMEOUTS,
         )
-        self.engine = ConsensusEngine(settings, self.durable_votes())
+        self.heard_votes: dict[bytes, None] = {}
+        record = self.vote_record() if self.world.scenario.loses_disks else None
+        self.engine = ConsensusEngine(settings, self.durable_votes(), record)
         self.start_height()
+        if record is not None:
+            self.every(200, self.request_vote_reports)
+            self.later(REPORT_GRACE_MS, lambda: self.step(PeersAsked()))
         self.every(300, self.keep_lease)
         self.every(500, self.announce)
         self.kernel.progress += 1
@@ -215,6 +227,25 @@ class SimNode:
         """Returns what the log holds for the heights that are not committed."""
         return self.stored
 
+    def vote_record(self) -> VoteRecord:
+        """Return the extent of the votes on disk, as ``VotesFile.record`` does."""
+        heights: list[int] = []
+        is_complete, recovered_at = False, 0
+        for record in self.disk.records:
+            match record:
+                case PersistVote(vote=signed) | ProposalBody(proposal=signed):
+                    heights.append(signed.height)
+                    is_complete = True
+                case MarkVoteRecord():
+                    is_complete = record.is_complete
+                    recovered_at = record.height if is_complete else recovered_at
+        first, last = min(heights, default=0), max(heights, default=0)
+        return VoteRecord(is_complete=is_complete, first_height=first, last_height=last, recovered_at=recovered_at)
+
+    def request_vote_reports(self) -> None:
+        if self.engine.recovery_state is not RecoveryState.DONE:
+            self.send(("get-votes", encode_value(self.name)))
+
     def signer_at(self, height: int) -> Ed25519Signer | None:
         """Returns the newest key that counts for this node at the height, if it has one."""
         member, revoked = find_member(self.chain.directory_at(height), self.name), self.chain.revoked
@@ -247,8 +278,12 @@ class SimNode:
         """Gives the engine an event and carries out what it asks for."""
         if isinstance(event, VoteReceived):
             self.world.oracles.vote_accepted(self, event)
+            if event.vote.height == self.engine.height:
+                self.heard_votes[event.vote.signature] = None
         before = self.engine.round
         self.perform(self.engine.step(self.now, event))
+        if self.engine.recovery is not None:
+            self.kernel.reach(f"vote recovery {self.engine.recovery.state.value}")
         if self.kernel.history.full and self.engine.round != before and (round_ := self.engine.round) is not None:
             says = f"({round_.term}.{round_.attempt}) of {self.engine.height}"
             self.kernel.note(self.end, "enters", says, height=self.engine.height or 0)
@@ -280,6 +315,8 @@ class SimNode:
                 case RecordEvidence(evidence):
                     self.world.oracles.evidence_found(self, evidence)
                     self.evidence.add(evidence)
+                case MarkVoteRecord():
+                    self.disk.append(effect, lambda: None)
                 case RequestSync():
                     self.send(("want", encode_value(self.chain.height + 1)))
 
@@ -402,6 +439,8 @@ class SimNode:
         self.report_lease()
 
     def wants_lease(self) -> bool:
+        if self.engine.recovery_state in (RecoveryState.WAITING, RecoveryState.STANDBY):
+            return False
         return self.engine.is_validator and not self.engine.should_yield and self.rng.random() < 0.98
 
     def write_lease(self, wish: LeaseWrite) -> None:
@@ -466,6 +505,11 @@ class SimNode:
             case "blocks":
                 for bundle in self.world.decode(Blocks, data).bundles:
                     self.handle_bundle(bundle)
+            case "get-votes" if isinstance(name := decode_value(data), str):
+                head = self.chain.bundles[-1].certificate if self.chain.bundles else None
+                self.world.net.send(self.end, source, ("report", encode(self.engine.vote_report(name, head))))
+            case "report":
+                self.handle_report(source, self.world.decode(VoteReport, data))
             case "revocation":
                 self.handle_revocation(self.world.decode(Revocation, data))
             case "directory":
@@ -475,6 +519,11 @@ class SimNode:
         self.world.oracles.vote_heard(self, vote)
         if vote.height <= self.chain.height + 2 and self.engine.is_news(vote):
             self.step(receive_vote(self.chain.directory_at(vote.height), self.revoked(), vote))
+
+    def handle_report(self, source: str, report: VoteReport) -> None:
+        if report.height <= self.chain.height + 1:
+            verify_report(report, self.name, [scheduled.directory for scheduled in self.chain.state.directories])
+            self.step(VoteReportReceived(peer_id=f"peer-{source}", report=report))
 
     def handle_proposal(self, body: ProposalBody) -> None:
         if self.chain.height < body.proposal.height <= self.chain.height + 2:

@@ -76,6 +76,8 @@ class Oracles:
         self.proposed: dict[tuple[str, int, Round], str] = {}
         self.reached: dict[tuple[str, int], tuple[Round, int]] = {}
         self.seen: dict[bytes, None] = {}
+        self.forgotten: dict[tuple[tuple[str, int, Round, int], str | None], None] = {}
+        self.lost_locks: dict[str, int] = {}
         self.lease_term = 0
         self.holders: dict[int, str] = {}
         self.accusations = Accusations()
@@ -91,6 +93,14 @@ class Oracles:
         if vote.signature not in node.disk.signatures:
             raise Violation("SIGN", f"{node.name} sends a vote at {place[1:]} that is not on disk")
         self._check_lock(node, vote, round_)
+
+    def disk_lost(self, node: SimNode) -> None:
+        """Release a validator from its earlier messages. Any node that holds one still reports a contradiction."""
+        self.lost_locks[node.name] = max(self.lost_locks.get(node.name, 0), node.chain.height + 1)
+        self.forgotten |= {(place, value): None for place, value in self.cast.items() if place[0] == node.name}
+        for signed in (self.cast, self.proposed, self.reached):
+            for place in [place for place in signed if place[0] == node.name]:
+                del signed[place]
 
     def _note_cast(self, node: SimNode, vote: Vote) -> tuple[str, int, Round, int]:
         place = (node.name, vote.height, Round(vote.term, vote.attempt), vote.phase)
@@ -130,7 +140,7 @@ class Oracles:
             self.prevoters.setdefault(place, {})[vote.validator_id] = None
 
     def _check_lock(self, node: SimNode, vote: Vote, round_: Round) -> None:
-        if vote.block_hash is None:
+        if vote.block_hash is None or vote.height <= self.lost_locks.get(node.name, 0):
             return
         locked = self.locks.get((node.name, vote.height))
         if vote.phase == PREVOTE and locked is not None and locked[0] < round_ and locked[1] != vote.block_hash:
@@ -235,7 +245,8 @@ class Oracles:
         for name in signers:
             if name not in self.world.faulty:
                 place = (name, certificate.height, round_, PRECOMMIT)
-                if self.cast.get(place) != certificate.block_hash:
+                was_forgotten = (place, certificate.block_hash) in self.forgotten
+                if self.cast.get(place) != certificate.block_hash and not was_forgotten:
                     raise Violation(
                         "CERTIFICATE", f"{node.name} commits {certificate.height} by a vote that {name} never cast"
                     )

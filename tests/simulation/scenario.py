@@ -27,8 +27,13 @@ FAULTS = {
     "hand-over": "the holder makes another validator the writer",
     "revoke": "the key of a malicious validator is revoked",
     "membership": "validators are added, removed, given new weights, given new keys, one change at a time",
+    "lost-disk": "a validator returns with its keys and an empty disk",
+    "stale-disk": "a validator returns with an earlier copy of its disk",
 }
 """The faults that are drawn again and again while chaos lasts."""
+
+DISK_LOSSES = ("lost-disk", "stale-disk")
+"""A lost disk counts as a faulty validator, so only worlds without malicious validators draw these faults."""
 
 LIES = {
     "double-votes": "votes for anything, differently to each, in this round and later ones",
@@ -96,6 +101,15 @@ class Scenario:
         total = sum(self.members.values())
         return 0 if self.fault_model == CRASH else (total - 1) // 3
 
+    @property
+    def loses_disks(self) -> bool:
+        """True if disks may be lost.
+
+        Only then do validators recover their votes. Elsewhere the recovery would hide a validator that forgets its
+        votes in an ordinary crash.
+        """
+        return any(kind in self.faults for kind in DISK_LOSSES)
+
     def with_(self, **changes: object) -> Scenario:
         """Returns the scenario with some fields changed."""
         return dataclasses.replace(self, **changes)  # type: ignore[arg-type]
@@ -135,11 +149,11 @@ def draw(rng: random.Random) -> Scenario:
         for name in reversed(members):
             if sum(members[other] for other in (*faulty, name)) <= plain.spare and rng.random() < 0.8:
                 faulty = (*faulty, name)
-    possible = [kind for kind in FAULTS if kind != "revoke" or faulty]
+    possible = [kind for kind in FAULTS if kind not in DISK_LOSSES and (kind != "revoke" or faulty)]
     enabled = rng.random()
     faults = _subset(rng, possible, enabled)
     lies = _subset(rng, list(LIES), 0.5) if faulty and rng.random() < 0.6 else {}
-    return plain.with_(
+    drawn = plain.with_(
         faulty=faulty,
         lies=lies,
         recovery_ms=AMONG_LIARS_MS if lies else RECOVERY_MS,
@@ -152,6 +166,7 @@ def draw(rng: random.Random) -> Scenario:
         pauses_between_actions=rng.choice(((50, 400, 3000), (50, 400, 3000), (10, 30), (2000,))),
         beat_ms=rng.choice((0, 0, 500)),
     )
+    return drawn if faulty else drawn.with_(faults=faults | _subset(rng, list(DISK_LOSSES), 0.4))
 
 
 def _subset(rng: random.Random, kinds: list[str], chance: float) -> dict[str, float]:

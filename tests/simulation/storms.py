@@ -53,6 +53,17 @@ def four_on_slow_disks(scenario: Scenario) -> Scenario:
     return stormy.with_(faults={"crash": 3.0, "slow-disk": 3.0}, conditions=NetworkConditions(), every_ms=(20, 500))
 
 
+def losing_disks(count: int) -> Adjust:
+    """Return a scenario in which this many honest validators lose their disks while the network splits."""
+
+    def adjust(scenario: Scenario) -> Scenario:
+        faults = {"lost-disk": 2.0, "stale-disk": 2.0, "split": 1.0, "isolate": 1.0, "crash": 0.3, "lease-lost": 0.3}
+        stormy = four_in_a_storm(scenario).with_(members=equals(count), faults=faults, every_ms=(100, 1000))
+        return stormy.with_(conditions=NetworkConditions(loss=0.1), pauses_between_actions=(50, 400))
+
+    return adjust
+
+
 def four_and_a_revoked_twin(scenario: Scenario) -> Scenario:
     """Four validators in a storm, one of them malicious, whose key is revoked."""
     stormy = four_in_a_storm(scenario)

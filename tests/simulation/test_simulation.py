@@ -14,6 +14,7 @@ from tests.simulation.storms import (
     a_writer_that_changes,
     four_and_a_revoked_twin,
     four_in_a_disaster,
+    losing_disks,
     taking_turns_with_a_liar,
 )
 from tests.simulation.world import Setup, World, as_drawn
@@ -31,6 +32,10 @@ REACHED = (
     "handed the lease over",
     "a late vote that contradicts",
     "named who voted twice",
+    "returned with an empty disk",
+    "returned with a stale disk",
+    "vote recovery standby",
+    "vote recovery replaying",
     *(f"fault {kind}" for kind in FAULTS),
     *(f"lie {kind}" for kind in LIES),
 )
@@ -43,6 +48,13 @@ def test_no_two_blocks_are_decided_at_one_height_and_worlds_recover(sim_seed: in
         if run.violation is not None:
             trace = "\n".join(run.world.kernel.history.lines())
             pytest.fail(f"seed {seed}: {run.violation}\n{trace}\nagain: {SIMULATOR.again(seed)}", pytrace=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("validators", [2, 3, 4, 7])
+def test_validators_that_lose_their_disks_never_sign_twice(validators: int, sim_seed: int) -> None:
+    run = run_seed(sim_seed, Setup(adjust=losing_disks(validators)))
+    assert run.violation is None, "\n".join([str(run.violation), *run.world.kernel.history.lines()])
 
 
 @pytest.mark.slow
@@ -64,7 +76,15 @@ def let_validators_change(scenario: Scenario) -> Scenario:
     return stormy.with_(faults={**stormy.faults, "membership": 2.0})
 
 
-KINDS = (as_drawn, a_writer_that_changes, four_and_a_revoked_twin, let_validators_change, taking_turns_with_a_liar)
+KINDS = (
+    as_drawn,
+    a_writer_that_changes,
+    four_and_a_revoked_twin,
+    let_validators_change,
+    taking_turns_with_a_liar,
+    losing_disks(3),
+    losing_disks(4),
+)
 
 
 @pytest.mark.slow

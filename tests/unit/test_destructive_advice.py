@@ -73,7 +73,7 @@ CASES = {
     ),
     "with --votes-lost": (
         "node/maintenance/test_repair.py",
-        "test_a_new_log_of_votes_needs_a_new_key",
+        "test_a_new_vote_record_needs_the_flag",
     ),
     "or delete data that nobody needs": (
         "core/world/modules/test_capacity.py",

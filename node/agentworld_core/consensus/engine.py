@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from agentworld_core.consensus.equivocation import ProposalEquivocationDetector
+from agentworld_core.consensus.certificates import vote_in
+from agentworld_core.consensus.equivocation import ProposalEquivocationDetector, place_of
 from agentworld_core.consensus.events import (
     BlockBuilt,
     CancelTimer,
@@ -19,6 +20,10 @@ from agentworld_core.consensus.events import (
     Event,
     HeightStarted,
     LeaseObserved,
+    MarkVoteRecord,
+    MissingReportsWaived,
+    OwnVoteHeard,
+    PeersAsked,
     ProposalDurable,
     ProposalReceived,
     ProposalValidated,
@@ -28,27 +33,35 @@ from agentworld_core.consensus.events import (
     TimerFired,
     VoteDurable,
     VoteReceived,
+    VoteRecord,
+    VoteReportReceived,
     WorkPending,
 )
 from agentworld_core.consensus.height import HeightVoting, VotingStep, check_owner
+from agentworld_core.consensus.recovery import RecoveryState, VoteRecovery
 from agentworld_core.consensus.schedule import WRITER_ATTEMPTS, Proposers, TimeoutBackoff, Timers, rotation_for_f_plus_1
 from agentworld_core.consensus.status import HeightView, view_of
+from agentworld_core.consensus.vote_reports import MAX_REPORTED_PROPOSALS, MAX_REPORTED_VOTES, VoteReport
 from agentworld_core.consensus.votes import LateVoteChecker
 from agentworld_core.membership.directory import f_plus_1_weight
-from agentworld_core.messages import MAX_MEMBERS, PRECOMMIT, PREVOTE, Directory, Round, Vote
+from agentworld_core.messages import MAX_MEMBERS, PRECOMMIT, PREVOTE, CommitCertificate, Directory, Round, Vote
 
 
 class ConsensusEngine:
     """The consensus of one world at one node, which votes or only follows.
 
     Safety does not depend on the network, the timers or the lease. It needs ``durable`` to be everything that was
-    reported durable before. Progress needs a quorum of validators that reach each other within the timeouts.
+    reported durable before, or a ``record``, with which the engine first recovers lost votes from its peers. Progress
+    needs a quorum of validators that reach each other within the timeouts.
     """
 
-    def __init__(self, settings: ConsensusSettings, durable: DurableVotes):
+    def __init__(self, settings: ConsensusSettings, durable: DurableVotes, record: VoteRecord | None = None):
         """Raises StateMismatch when another validator has stored the votes."""
+        self.recovery: VoteRecovery | None = None
         if settings.validator_id is not None:
             check_owner(durable, settings.validator_id)
+            self.recovery = None if record is None else VoteRecovery(settings.validator_id, record, durable)
+        self._marked_complete = record is None or record.is_complete
         self.settings = settings
         self._proposers = Proposers(leaseless=settings.leaseless)
         self._timers = Timers()
@@ -130,6 +143,31 @@ class ConsensusEngine:
         """Returns a copy of the state of the height being decided; None before the first HeightStarted."""
         return None if self._voting is None else view_of(self._voting)
 
+    @property
+    def recovery_state(self) -> RecoveryState:
+        """The state of the vote recovery; DONE for a node that needs none."""
+        return RecoveryState.DONE if self.recovery is None else self.recovery.state
+
+    def vote_report(self, validator_id: str, head: CommitCertificate | None) -> VoteReport | None:
+        """Return the validator's messages that this node holds; None before the first HeightStarted.
+
+        ``head`` is the certificate of the last block. After a restart, only this shows that a record is outdated.
+        """
+        voting = self._voting
+        if voting is None:
+            return None
+        votes = [*self._decided.votes_of(validator_id), *voting.book.votes_of(validator_id)]
+        votes += self._next.votes_of(validator_id)
+        if head is not None:
+            votes += [vote_in(head, item) for item in head.votes if item.validator_id == validator_id]
+        proposals = self._offers.proposals_of(validator_id)
+        return VoteReport(
+            height=voting.height,
+            has_voted_before=self.recovery is None or self.recovery.has_voted_before(voting.height),
+            votes=tuple(sorted(votes, key=place_of)[-MAX_REPORTED_VOTES:]),
+            proposals=tuple(sorted(proposals, key=place_of)[-MAX_REPORTED_PROPOSALS:]),
+        )
+
     def is_news(self, vote: Vote) -> bool:
         """False for a vote that is known already, or that is of a decided height and proves no equivocation.
 
@@ -146,7 +184,7 @@ class ConsensusEngine:
 
     def step(self, now_ms: int, event: Event) -> list[Effect]:
         """Handles one event at a monotonic time; returns the effects, to be carried out in their order."""
-        effects: list[Effect] = []
+        effects = self._recover(event)
         if isinstance(event, HeightStarted):
             effects.extend(self._start_height(now_ms, event))
         elif isinstance(event, LeaseObserved):
@@ -168,6 +206,55 @@ class ConsensusEngine:
             self._backoff.note(self._voting.round, busy=busy)
             effects.extend(self._set_timers(self._voting, now_ms, busy=busy))
         return effects
+
+    def _recover(self, event: Event) -> list[Effect]:
+        """Pass the event to the vote recovery. This comes first, because the event may reveal a forgotten vote."""
+        recovery = self.recovery
+        if recovery is None:
+            return []
+        if isinstance(event, VoteDurable):
+            recovery.note_stored(event.vote)
+        elif isinstance(event, ProposalDurable):
+            recovery.note_stored(event.body.proposal)
+        if recovery.state is RecoveryState.DONE:
+            return []
+        effects = self._inform_recovery(recovery, event)
+        if self._voting is not None:
+            effects.extend(self._apply_recovery(self._voting))
+        return effects
+
+    def _inform_recovery(self, recovery: VoteRecovery, event: Event) -> list[Effect]:
+        match event:
+            case VoteReportReceived():
+                recovery.note_report(event)
+            case PeersAsked():
+                recovery.peers_asked = True
+            case MissingReportsWaived():
+                recovery.is_waived = True
+            case TimerFired(name) if name == f"standby:{self.height}":
+                recovery.is_needed = True
+            case VoteReceived(vote) if vote.validator_id == self.settings.validator_id:
+                # A validator that knows of the loss expects such votes. Otherwise the key may be in use elsewhere.
+                was_complete = recovery.is_complete
+                if recovery.note_heard(event) and was_complete:
+                    return [OwnVoteHeard(vote)]
+            case ProposalReceived(body) if body.proposal.proposer_id == self.settings.validator_id:
+                recovery.note_heard(body.proposal)
+        return []
+
+    def _apply_recovery(self, voting: HeightVoting) -> list[Effect]:
+        """Tell the height whether the validator may sign, and which messages it has forgotten."""
+        recovery = self.recovery
+        if recovery is None or recovery.state is RecoveryState.DONE:
+            return []
+        recovery.update(voting.height, voting.directory)
+        voting.may_sign = recovery.state in (RecoveryState.REPLAYING, RecoveryState.DONE)
+        for heard in recovery.forgotten_at(voting.height):
+            voting.recall(heard)
+        if recovery.is_complete == self._marked_complete:
+            return []
+        self._marked_complete = recovery.is_complete
+        return [MarkVoteRecord(recovery.is_complete, voting.height)]
 
     def _dispatch(self, voting: HeightVoting, event: Event) -> list[Effect]:
         match event:
@@ -224,6 +311,7 @@ class ConsensusEngine:
         voting.on_work(self._work_pending)
         self._durable = self._durable.select(lambda height: height >= started.height)
         voting.restore(self._durable.select(lambda height: height == started.height))
+        effects.extend(self._apply_recovery(voting))
         for event in self._next.take(started.height):
             if isinstance(event, VoteReceived):
                 voting.on_vote(event)
@@ -260,6 +348,7 @@ class ConsensusEngine:
             timeouts=self._timers.timeouts,
             opened=voting.opened,
             step=voting.step,
+            stands_by=self.recovery_state is RecoveryState.STANDBY,
             has_prevotes=book.tally(round_, PREVOTE).weight >= book.quorum,
             has_precommits=book.tally(round_, PRECOMMIT).weight >= book.quorum,
         )
@@ -281,6 +370,9 @@ class ConsensusEngine:
             wanted[f"precommit:{place}"] = timeouts.vote(tries)
         if moment.opened:
             wanted[f"stall:{place}"] = 2 * (timeouts.propose(tries) + timeouts.vote(tries))
+        if moment.stands_by:
+            # Long enough for a rebroadcast of every member, which is how an older release reveals forgotten votes.
+            wanted[f"standby:{moment.height}"] = timeouts.rebroadcast_longest_ms + 2 * timeouts.vote_ms
         wanted[f"rebroadcast:{place}:{moment.tick}"] = timeouts.rebroadcast(moment.tick)
         return wanted
 
@@ -298,6 +390,7 @@ class Moment(NamedTuple):
     timeouts: int
     opened: bool
     step: VotingStep
+    stands_by: bool
     has_prevotes: bool
     has_precommits: bool
 
@@ -330,6 +423,10 @@ class NextHeight:
         proposer = event.body.proposal.proposer_id
         if proposer in self._proposals or len(self._proposals) < PROPOSALS_KEPT:
             self._proposals[proposer] = event
+
+    def votes_of(self, validator_id: str) -> list[Vote]:
+        """Return the buffered votes of a validator."""
+        return [event.vote for event in self._votes.get(validator_id, [])]
 
     def take(self, height: int) -> list[VoteReceived | ProposalReceived]:
         """Returns the messages of the height, proposals first, and empties the buffer."""

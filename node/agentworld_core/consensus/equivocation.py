@@ -179,6 +179,10 @@ class ProposalEquivocationDetector:
         self._reported[name, proposal.height] = None
         return evidence_of(first, proposal)
 
+    def proposals_of(self, proposer_id: str) -> list[Proposal]:
+        """Return the recorded proposals of a validator."""
+        return list(self._seen.get(proposer_id, {}).values())
+
     def forget_below(self, height: int) -> None:
         """Forgets the proposals below the height."""
         for name in list(self._seen):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import field
 
+from agentworld_core.consensus.vote_reports import VoteReport
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import (
     ActionBatch,
@@ -90,6 +91,20 @@ class DurableVotes:
             proposals=tuple(body for body in self.proposals if wanted(body.proposal.height)),
             locks=tuple(lock for lock in self.locks if wanted(lock.body.proposal.height)),
         )
+
+
+@dataclass(frozen=True, kw_only=True)
+class VoteRecord:
+    """The extent of a validator's vote record on disk; both heights are 0 if it holds no signed message.
+
+    ``is_complete`` is False for a new record, and for one that has turned out to be outdated. ``recovered_at`` is the
+    height of the last MarkVoteRecord: messages below it no longer matter, even if the record does not have them.
+    """
+
+    is_complete: bool = False
+    first_height: int = 0
+    last_height: int = 0
+    recovered_at: int = 0
 
 
 # Events
@@ -180,6 +195,30 @@ class TimerFired:
     name: str
 
 
+@dataclass(frozen=True, kw_only=True)
+class VoteReportReceived:
+    """A peer's report of this validator's votes, checked by ``verify_report``.
+
+    ``is_supported`` is False for a member that runs a release without reports. The caller then passes an empty report
+    with the greatest height that it knows of.
+    """
+
+    peer_id: str
+    report: VoteReport
+    revoked_key_ids: frozenset[str] = frozenset()
+    is_supported: bool = True
+
+
+@dataclass(frozen=True)
+class PeersAsked:
+    """Every connected peer has sent its vote report, or has had enough time to do so."""
+
+
+@dataclass(frozen=True)
+class MissingReportsWaived:
+    """An administrator lets this validator sign with the vote reports of a quorum, instead of all members."""
+
+
 Event = (
     HeightStarted
     | LeaseObserved
@@ -191,6 +230,9 @@ Event = (
     | VoteDurable
     | ProposalDurable
     | TimerFired
+    | VoteReportReceived
+    | PeersAsked
+    | MissingReportsWaived
 )
 
 
@@ -285,6 +327,14 @@ class OwnVoteHeard:
 
 
 @dataclass(frozen=True)
+class MarkVoteRecord:
+    """Store whether the vote record is complete, for the ``VoteRecord`` of the next start."""
+
+    is_complete: bool
+    height: int
+
+
+@dataclass(frozen=True)
 class RequestSync:
     """Other nodes have decided ``height``, this node has not: fetch the committed blocks up to it."""
 
@@ -303,5 +353,6 @@ Effect = (
     | Commit
     | RecordEvidence
     | OwnVoteHeard
+    | MarkVoteRecord
     | RequestSync
 )

@@ -15,6 +15,7 @@ import enum
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.certificates import certificate_of, round_of, valid_round
+from agentworld_core.consensus.equivocation import PROPOSING
 from agentworld_core.consensus.events import (
     BlockBuilt,
     BroadcastProposal,
@@ -75,6 +76,9 @@ class HeightVoting:
         self.opened = False
         self.work_pending = False
         self.own = OwnVotes()
+        self.forgotten = ForgottenVotes()
+        self.may_sign = True
+        """False while the validator abstains, because it may have forgotten votes (see ``recovery``)."""
         self._build_requested = False
         self._built: BlockBuilt | None = None
         self.verdicts: dict[str, bool] = {}
@@ -136,6 +140,13 @@ class HeightVoting:
                 raise StateMismatch("a stored precommit lacks its lock", field="locks", value=vote.block_hash)
         self.step = self.own.step(self.round)
 
+    def recall(self, heard: VoteReceived | Proposal) -> None:
+        """Bind this validator to an own message of this height that its disk has lost and another node has kept."""
+        if isinstance(heard, Proposal):
+            self.forgotten.note_proposal(heard)
+        elif self._in_scope(heard.vote) and self.book.counts(heard.vote):
+            self.forgotten.note_vote(heard)
+
     def on_lease(self) -> None:
         """The writer or the term of its lease has changed. A higher term starts a higher round."""
         if not self.decided and self.proposers.term > self.round.term:
@@ -173,7 +184,8 @@ class HeightVoting:
         vote = event.vote
         if not self._in_scope(vote) or not self.book.counts(vote):
             return
-        if vote.validator_id == self.own_id and self.own.note_heard(vote, self.round):
+        is_own = vote.validator_id == self.own_id and (round_of(vote), vote.phase) not in self.forgotten.votes
+        if is_own and self.own.note_heard(vote, self.round):
             self._effects.append(OwnVoteHeard(vote))
         evidence = self.book.add(vote, current=self.round, revoked=event.revoked)
         if evidence is not None:
@@ -284,7 +296,7 @@ class HeightVoting:
         return False
 
     def _take_step(self) -> bool:
-        if not self.is_validator:
+        if not self.is_validator or not self.may_sign:
             return False
         if self.step is VotingStep.PROPOSE:
             self._propose()
@@ -294,6 +306,8 @@ class HeightVoting:
     def _propose(self) -> None:
         # Lines 14 to 19: propose the valid value if there is one, otherwise a new block. An idle world needs no block.
         if self.round in self.own.proposed or not self.opened or not self.may_propose():
+            return
+        if self.forgotten.covers(self.round, PROPOSING):
             return
         if self.valid is not None:
             body = self.valid.body
@@ -316,6 +330,8 @@ class HeightVoting:
         if not self._lock_allows(block_hash, since):
             self._vote(PREVOTE, None)
             return True
+        if not self._forgotten_lock_allows(block_hash, since):
+            return False
         verdict = self._validity(body)
         if verdict is None:
             return False
@@ -357,9 +373,20 @@ class HeightVoting:
         self.own.prune(round_)
 
     def _vote(self, phase: int, block_hash: str | None) -> None:
+        if not self.may_sign:
+            return
         self.step = VotingStep.PREVOTE if phase == PREVOTE else VotingStep.PRECOMMIT
         if self.own_id is None or (self.round, phase) in self.own.votes:
             return
+        if (earlier := self.forgotten.votes.get((self.round, phase))) is not None:
+            self.own.note_vote(earlier.vote)
+            self.book.add(earlier.vote, current=self.round, revoked=earlier.revoked)
+            self._effects.append(BroadcastVote(earlier.vote))
+            return
+        if self.forgotten.covers(self.round, phase):
+            # The others may need a vote here to leave the round. It must be nil: a block could contradict the lock
+            # that this validator had, or did not have, when it signed its later messages.
+            block_hash = None
         # One vote for each round and phase: recorded before it is signed, so no later rule can cast another one.
         self.own.votes[self.round, phase] = block_hash
         vote = draft_vote(
@@ -388,6 +415,24 @@ class HeightVoting:
             return True
         return since is not None and self.locked.round <= since
 
+    def _forgotten_lock_allows(self, block_hash: str, since: Round | None) -> bool:
+        """Return whether a forgotten precommit lets this validator prevote the block.
+
+        The precommit implies a lock, but the prevotes that prove it to the others are lost. If nobody else has them,
+        the lock would stop the world. So it ends when f + 1 other validators prevote another block: they overlap every
+        quorum and are not locked, so the locked block was not decided.
+        """
+        precommit = self.forgotten.last_block_precommit()
+        if precommit is None or precommit.block_hash == block_hash or self.round <= round_of(precommit):
+            return True
+        later_polkas = [since, None if self.locked is None else self.locked.round]
+        if any(round_ is not None and round_ >= round_of(precommit) for round_ in later_polkas):
+            return True
+        others_weight = sum(member.weight for member in self.directory.members if member.member_id != self.own_id)
+        if others_weight < self.book.honest:
+            return True  # this validator is a quorum by itself, and the block was lost with its disk
+        return self.book.tally(self.round, PREVOTE).weight_of(block_hash) >= self.book.honest
+
     def _locked_value(self, round_: Round, body: ProposalBody) -> LockedValue:
         return LockedValue(round_, body, self.book.tally(round_, PREVOTE).votes(body.proposal.block_hash))
 
@@ -404,7 +449,7 @@ class HeightVoting:
         self.own.proposed[self.round] = None
         self._effects.append(PersistProposal(body))
         # Lines 22 and 28, for the proposer: its prevote shares a write of the disk and a message with the proposal.
-        if self._lock_allows(hash_, since):
+        if self._lock_allows(hash_, since) and self._forgotten_lock_allows(hash_, since):
             self._vote(PREVOTE, hash_)
 
     def _note_own_vote(self, vote: Vote) -> None:
@@ -454,7 +499,7 @@ def check_owner(durable: DurableVotes, validator_id: str) -> None:
             f"the log holds votes of another validator, and this one is {validator_id}",
             field="validator_id",
             value=strangers[0],
-            remedy="give each validator a data folder of its own; one without its votes begins with a new key",
+            remedy="give each validator a data folder of its own",
         )
 
 
@@ -489,6 +534,34 @@ class OwnVotes:
         """Forgets earlier rounds."""
         self.proposed = {past: None for past in self.proposed if past >= current}
         self.votes = {place: value for place, value in self.votes.items() if place[0] >= current}
+
+
+class ForgottenVotes:
+    """The messages that this validator signed at one height before its disk lost them, as other nodes report them."""
+
+    def __init__(self) -> None:
+        self.votes: dict[tuple[Round, int], VoteReceived] = {}
+        self._last = (Round(-1, 0), PROPOSING)
+
+    def note_vote(self, event: VoteReceived) -> None:
+        """Record a vote. The first one of a round and phase stays."""
+        place = (round_of(event.vote), event.vote.phase)
+        self.votes.setdefault(place, event)
+        self._last = max(self._last, place)
+
+    def note_proposal(self, proposal: Proposal) -> None:
+        """Record the round of a proposal."""
+        self._last = max(self._last, (round_of(proposal), PROPOSING))
+
+    def covers(self, round_: Round, phase: int) -> bool:
+        """Return whether the validator had already reached this phase of the round."""
+        return (round_, phase) <= self._last
+
+    def last_block_precommit(self) -> Vote | None:
+        """Return the latest precommit for a block, on which the validator was locked."""
+        votes = [event.vote for event in self.votes.values()]
+        precommits = [vote for vote in votes if vote.phase == PRECOMMIT and vote.block_hash is not None]
+        return max(precommits, key=round_of, default=None)
 
 
 # Unsigned votes and proposals. The caller signs them.

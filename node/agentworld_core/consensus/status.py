@@ -149,6 +149,7 @@ UNKNOWN_WRITER = "UnknownWriter"
 NO_PROPOSAL, JUDGING, BLOCK_REFUSED = "NoProposal", "Judging", "BlockRefused"
 PREVOTES, PRECOMMITS, SPLIT_VOTES = "Prevotes", "Precommits", "SplitVotes"
 CLOCKS_DIFFER, COMPARING = "ClocksDiffer", "ComparingRevocations"
+RECOVERING_VOTES = "RecoveringVotes"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -185,6 +186,8 @@ class ConsensusSnapshot:
     failure: str | None = None
     storage_full: bool = False
     behind: str | None = None
+    abstention: str | None = None
+    """The reason why the node does not vote until it has recovered its vote record."""
     ahead: str | None = None
     paused: bool = False
 
@@ -253,6 +256,7 @@ def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     return (
         _quorum(snapshot, view)
         or _revocations(snapshot)
+        or _abstention(snapshot)
         or _clocks(snapshot)
         or _writer(snapshot, view)
         or _round(view)
@@ -274,6 +278,12 @@ def _revocations(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.revocations_synced:
         return None
     return COMPARING, "this node compares its revocations with a quorum of the members before it votes"
+
+
+def _abstention(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
+    if snapshot.abstention is None:
+        return None
+    return RECOVERING_VOTES, f"this node does not vote yet: {snapshot.abstention}"
 
 
 def _clocks(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:

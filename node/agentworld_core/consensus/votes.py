@@ -97,6 +97,11 @@ class VoteBook:
         """True when a vote of the validator is known, whatever its round."""
         return validator_id in self._rounds
 
+    def votes_of(self, validator_id: str) -> list[Vote]:
+        """Return the validator's first vote in each round and phase."""
+        first_votes = (tally.first_of(validator_id) for tally in self._tallies.values())
+        return [vote for vote in first_votes if vote is not None]
+
     def terms_beyond(self, term: int) -> list[int]:
         """Returns the highest terms of the members that have voted above this one, in the order of their ids."""
         latest = [max(self._rounds[name]).term for name in sorted(self._rounds) if self._rounds[name]]
@@ -366,6 +371,10 @@ class LateVoteChecker:
         """True when the vote, if its signature verifies, proves equivocation."""
         book = self._books.get(vote.height)
         return book is not None and book.counts(vote) and book.may_prove(vote)
+
+    def votes_of(self, validator_id: str) -> list[Vote]:
+        """Return the validator's votes at the decided heights that are kept."""
+        return [vote for book in self._books.values() for vote in book.votes_of(validator_id)]
 
     def compare(self, vote: Vote) -> Equivocation | None:
         """Returns the evidence of a verified vote and the counted one that it contradicts, if any."""

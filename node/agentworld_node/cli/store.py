@@ -13,6 +13,7 @@ from agentworld_node.cli.app import FAILED, NODE_DATA, NOT_VERIFIED, Answer, com
 from agentworld_node.cli.auditing import new_sandbox, open_source
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.files import read_genesis
+from agentworld_node.ledger.waiver import create_waiver
 from agentworld_node.maintenance.check import CheckReport
 from agentworld_node.maintenance.check import check as check_folder
 from agentworld_node.maintenance.copy import copy_folder
@@ -24,7 +25,7 @@ from agentworld_node.maintenance.repair import repair as repair_folder
 
 store_app = command_group(
     "store",
-    "Check, mend and copy the data folder of a node, free space in it. The node must not run, but for copies and pins.",
+    "Check, mend and copy the data folder of a node, free space in it. For check, repair and gc, stop the node first.",
 )
 pins_app = command_group(
     "pins", "Pin what must stay whatever else is removed; works while the node runs, too.", within=store_app
@@ -71,7 +72,7 @@ async def repair(
         bool,
         typer.Option(
             "--votes-lost",
-            help="Let the node vote without what it has signed: its key has been replaced, or nobody else votes.",
+            help="Start an empty vote record. The node recovers its votes from the other members before it signs.",
         ),
     ] = False,
 ) -> Answer:
@@ -134,6 +135,19 @@ def copy(
     """Make a whole copy, also while the node runs. Two nodes must never run on copies of one folder."""
     size = copy_folder(data, target)
     return Answer({"target": str(target), "bytes": size}, lambda: console.print(f"{target} has {size} bytes"))
+
+
+@command(store_app)
+def resume_voting(data: DataOption) -> Answer:
+    """Let a validator that has lost its votes sign without an answer from every member. The node must be running.
+
+    Such a validator asks all members for its earlier votes, and its status names the ones that have not answered.
+    Bring these back if you can. After this command, the answers of a quorum are enough. If only an absent member
+    holds one of its votes, the validator may then contradict that vote, and be reported for equivocation.
+    """
+    create_waiver(data)
+    message = "The validator votes as soon as a quorum of the members has answered."
+    return Answer({"data_folder": str(data)}, lambda: console.print(message))
 
 
 @command(pins_app)

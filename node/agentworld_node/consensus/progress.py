@@ -33,6 +33,7 @@ class Progress:
     sync: Synchronizer
     executor: Executor
     failure: Callable[[], str | None]
+    abstention: Callable[[], str | None]
     _committed_at: int | None = None
     _active_since: int | None = None
 
@@ -69,6 +70,7 @@ class Progress:
             waited_ms=self._waited_ms(),
             failure=self.failure(),
             storage_full=self.ledger.full,
+            abstention=self.abstention(),
             behind=self.sync.behind(),
             ahead=self.executor.ahead,
             paused=self.executor.held.now.paused,

@@ -122,6 +122,7 @@ class Ledger:
         self.revocations = recovery.revocations
         self.evidence = recovery.evidence
         self.durable_votes = votes_above(folder.votes, chain.height)
+        self.vote_record = folder.votes.record()
         self.voted_on = folder.votes.highest
         """The greatest height that this node had voted on; without the blocks before it, it must not vote."""
         self._is_verified = is_verified
@@ -662,6 +663,10 @@ class Ledger:
     async def store_proposal(self, body: ProposalBody) -> None:
         """Makes a signed proposal durable; only then may it be sent."""
         await self._store_signed(signed_proposal(body))
+
+    async def mark_vote_record(self, *, is_complete: bool, height: int) -> None:
+        """Store the outcome of the vote recovery for the next start."""
+        await self.persistence.write(lambda: self._votes.mark(is_complete=is_complete, height=height), is_small=True)
 
     async def _store_signed(self, signed: Signed) -> None:
         await self.persistence.write(lambda: self._votes.put(signed), is_small=len(signed.message) <= SMALL_MESSAGE)

@@ -39,14 +39,13 @@ log = logging.getLogger(__name__)
 
 BLOCKS, ROWS = COUNTED = ("blocks", "rows")
 ROUNDS = 5  # a mended manifest tells which chunks are missing, a mended block which rows
-REPLACE_THE_KEY = (
-    "what this node has signed cannot be had again. Put votes.sqlite back as it was; or replace the key that this node "
-    "votes with (one more in spec.generation of its MembershipKey), because it could vote twice, and repeat this with "
-    "--votes-lost"
+NEW_VOTE_RECORD = (
+    "the vote record cannot be repaired. Put votes.sqlite back if you have it; otherwise repeat this "
+    "with --votes-lost, and the validator recovers its votes from the other members before it signs again"
 )
 GO_ON_WITHOUT = (
     "When the node starts, it takes them from its peers or the bucket. If it then waits, as nobody has them any more, "
-    "repeat this with --votes-lost: the only validator of a world goes on without them, others need a new key first"
+    "repeat this with --votes-lost: the validator then continues without them, and they are permanently lost"
 )
 
 
@@ -95,7 +94,7 @@ async def repair(
     repairer = _Repairer(genesis=genesis, sources=dict(sources or {}), sandbox=sandbox)
     if before.votes_problem:
         if not (votes_lost or repairer.votes_alone(path, files=files)):
-            return RepairReport(before=before, after=before, mended={}, notes=(*repairer.notes, REPLACE_THE_KEY))
+            return RepairReport(before=before, after=before, mended={}, notes=(*repairer.notes, NEW_VOTE_RECORD))
         repairer.begin_votes(path, files=files)
     expected = None if genesis is None else genesis_hash(genesis)
     with DataFolder.open(path, genesis_hash=expected, examine=True, files=files) as folder:

@@ -10,6 +10,7 @@ from pathlib import Path
 from struct import Struct
 from typing import NamedTuple
 
+from agentworld_core.consensus.events import VoteRecord
 from agentworld_core.errors import NewerFormat
 from agentworld_node.storage.errors import VotesMissing
 from agentworld_node.storage.sqlite_file import SqliteFile
@@ -20,6 +21,8 @@ _TABLE = """
 CREATE TABLE signed (number INTEGER PRIMARY KEY, height INTEGER NOT NULL, kind TEXT NOT NULL, message BLOB NOT NULL)
 """
 VOTE, PROPOSAL = "vote", "proposal"
+_COMPLETE, _INCOMPLETE = "complete", "incomplete"
+"""Kinds of the marker rows. They have height 0, so older releases ignore them and the next votes delete them."""
 
 _LOG_HEADER, _FRAME_HEADER = 32, 24  # bytes in a log of SQLite
 _LITTLE_ENDIAN = 0x82
@@ -61,6 +64,10 @@ class VotesFile(SqliteFile):
             # Whoever votes on a height has committed the one before it.
             connection.execute("DELETE FROM signed WHERE height < ?", (signed[-1].height - 1,))
 
+    def mark(self, *, is_complete: bool, height: int) -> None:
+        """Store that the record is incomplete, or that it is complete from this height on."""
+        self.put(Signed(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big")))
+
     def above(self, height: int) -> list[Signed]:
         """Returns what was signed about greater heights, in order."""
         rows = self._rows("SELECT height, kind, message FROM signed WHERE height > ? ORDER BY number", height)
@@ -71,6 +78,18 @@ class VotesFile(SqliteFile):
         """The greatest height about which anything was signed, 0 before the first."""
         ((height,),) = self._rows("SELECT COALESCE(MAX(height), 0) FROM signed")
         return int(height)
+
+    def record(self) -> VoteRecord:
+        """Return the extent of the record. It is incomplete if it is empty, or if its last row marks it so."""
+        ((lowest,),) = self._rows("SELECT COALESCE(MIN(height), 0) FROM signed WHERE height > 0")
+        last_rows = self._rows("SELECT kind FROM signed ORDER BY number DESC LIMIT 1")
+        markers = self._rows("SELECT message FROM signed WHERE kind = ?", _COMPLETE)
+        return VoteRecord(
+            is_complete=any(kind != _INCOMPLETE for (kind,) in last_rows),
+            first_height=int(lowest),
+            last_height=self.highest,
+            recovered_at=max((int.from_bytes(height, "big") for (height,) in markers), default=0),
+        )
 
 
 def check_log(path: Path) -> None:

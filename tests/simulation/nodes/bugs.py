@@ -95,14 +95,21 @@ def sync_nothing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CrashDisk, "synchronous", "NORMAL")
 
 
+def skip_vote_recovery(patch: pytest.MonkeyPatch) -> None:
+    """Keep validators from asking their peers for their votes, which would hide a bug in the vote record."""
+    patch.setattr(VotesFile, "record", lambda _self: None)
+
+
 def send_unstored_votes(patch: pytest.MonkeyPatch) -> None:
     async def store_vote(_self: Ledger, _vote: Vote, _lock: LockedValue | None) -> None: ...
 
     patch.setattr(Ledger, "store_vote", store_vote)
+    skip_vote_recovery(patch)
 
 
 def recover_no_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(VotesFile, "above", lambda _self, _height: [])
+    skip_vote_recovery(patch)
 
 
 def forget_votes_in_use(patch: pytest.MonkeyPatch) -> None:
@@ -115,6 +122,7 @@ def forget_votes_in_use(patch: pytest.MonkeyPatch) -> None:
             connection.execute("DELETE FROM signed")
 
     patch.setattr(VotesFile, "put", forgetting)
+    skip_vote_recovery(patch)
 
 
 def store_no_revocations(patch: pytest.MonkeyPatch) -> None:

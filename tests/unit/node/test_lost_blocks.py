@@ -99,7 +99,8 @@ async def test_a_new_world_begins_at_once_and_one_lost_disk_is_filled_by_the_oth
         await world.commit("v0", registrations(1)[1])
         await lose(world, "v3")
         world.material.write_settings({"reached": reached})
-        await world.start("v3")
+        (again,) = await world.start("v3")
+        await eventually(lambda: again.node.not_ready() is None, what="it has asked all members for its votes")
         await world.nodes["v0"].stop()  # from now on the one that lost its disk is needed
         await world.commit("v3", registrations(1, prefix="b")[1])
 

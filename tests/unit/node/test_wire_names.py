@@ -27,7 +27,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import TOPICS, protocol
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch, HeadConflict
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_node.consensus import board, parts
+from agentworld_node.consensus import board, parts, recovery
 from agentworld_node.consensus.membership import SharedRevocations
 from agentworld_node.lease import handover
 from agentworld_node.network import lookup
@@ -57,6 +57,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         lookup.GET_VALUES,
         lookup.PUT_VALUE,
         board.FOUNDING,
+        recovery.GET_VOTES,
         clocks.GET_TIME,
     ]
     assert used == [
@@ -78,6 +79,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         "/aw/rr/1.0.0/get_values",
         "/aw/rr/1.0.0/put_value",
         "/aw/rr/1.0.0/founding",
+        "/aw/rr/1.0.0/get_votes",
         "/aw/rr/1.0.0/get_time",
     ]
 

@@ -31,7 +31,10 @@ def test_a_manifest_is_judged_as_an_api_server_judges_it(case: Case) -> None:
     ("manifest", "says"),
     [
         (world("image.tag", "no such"), "spec.image.tag: is not an image tag"),
-        (world("validators.template.env", [{"name": "HTTPS-PROXY", "value": "x"}]), "env[0].name: is not a variable name"),
+        (
+            world("validators.template.env", [{"name": "HTTPS-PROXY", "value": "x"}]),
+            "env[0].name: is not a variable name",
+        ),
         (world("validators.template.storage.size", 10), "storage.size: must be string (got '10'); put it in quotes"),
         (validator(nodeSelector={"disk": "ssd"}), ""),
     ],

@@ -213,7 +213,7 @@ class TestNewestBlocks:
 
 class TestVotes:
     @pytest.mark.parametrize("how", ["gone", "damaged"])
-    async def test_a_new_log_of_votes_needs_a_new_key(self, folder: Path, chain: Chain, how: str) -> None:
+    async def test_a_new_vote_record_needs_the_flag(self, folder: Path, chain: Chain, how: str) -> None:
         votes = folder / "votes.sqlite"
         votes.unlink() if how == "gone" else flip_page(votes)
         damaged = None if how == "gone" else votes.read_bytes()

@@ -1,0 +1,160 @@
+"""Vote recovery: decides when a validator that has just started may sign again.
+
+A validator cannot tell an ordinary restart from a restored backup by looking at its own disk. It therefore asks the
+other nodes for its own votes at every start, and signs nothing until it has enough answers:
+
+- If its vote record looks complete, and no answer contains a newer vote, the answers of a quorum are enough.
+- If the record is missing or outdated, it needs the answers of all members, because a single one may hold a vote that
+  it has forgotten. Without them, it abstains until the world is past the heights at which it can have signed.
+
+"A validator without its votes" in docs/protocol/consensus.md states the guarantee and its assumptions.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from agentworld_core.consensus.equivocation import Place, place_of
+from agentworld_core.consensus.events import DurableVotes, VoteReceived, VoteRecord, VoteReportReceived
+from agentworld_core.membership.directory import f_plus_1_weight, find_member, quorum_weight, total_weight
+from agentworld_core.messages import Directory, Member, Proposal, Vote
+
+VOTE_RECORD_LOST = "its vote record is missing or outdated"
+"""The start of a node's ``sync.reason`` while it waits for absent members, by which the operator recognizes it."""
+
+MAX_FORGOTTEN = 1024
+"""Limit of the forgotten messages in memory. Only the holder of a stolen key could sign this many."""
+
+
+class RecoveryState(enum.Enum):
+    """The progress of a validator's vote recovery at one height."""
+
+    WAITING = "waiting"
+    """Answers are missing, so the validator must not sign."""
+    STANDBY = "standby"
+    """It has signed at this height before, or may have. It abstains unless the others cannot decide without it."""
+    REPLAYING = "replaying"
+    """The others need it at such a height. It repeats its reported votes, and signs nothing that contradicts them."""
+    DONE = "done"
+
+
+class VoteRecovery:
+    """The reports that a validator has received since its start, and the conclusions from them."""
+
+    def __init__(self, own_id: str, record: VoteRecord, durable: DurableVotes):
+        self._own_id = own_id
+        self._first_height = record.first_height
+        stored: list[Vote | Proposal] = [*durable.votes, *(body.proposal for body in durable.proposals)]
+        # ``durable`` omits the committed heights. If the record ends at one of these, it covers that height entirely.
+        last_stored = max(map(place_of, stored), default=_before(record.last_height + 1))
+        # A validator signs in the order of places, so the record is missing exactly the messages after this one.
+        self._last_place = max(last_stored, _before(record.recovered_at))
+        self._reports: dict[str, VoteReportReceived] = {}
+        self._forgotten: dict[Place, VoteReceived | Proposal] = {}
+        self.is_complete = record.is_complete
+        """True while the record on disk is believed to hold every vote that could still be contradicted."""
+        self.peers_asked = False
+        self.is_waived = False
+        self.is_needed = False
+        self.state = RecoveryState.WAITING
+        self.missing: tuple[str, ...] = ()
+        """The members without a usable answer at the current height."""
+
+    def has_voted_before(self, height: int) -> bool:
+        """Return whether the record holds a message of a lower height."""
+        return 0 < self._first_height < height
+
+    def note_stored(self, signed: Vote | Proposal) -> None:
+        """Record a message that this process has signed and stored, so that it never counts as forgotten."""
+        self._first_height = self._first_height or signed.height
+        self._last_place = max(self._last_place, place_of(signed))
+
+    def note_report(self, event: VoteReportReceived) -> None:
+        """Record a peer's verified answer."""
+        self._reports[event.peer_id] = event
+        for vote in event.report.votes:
+            self.note_heard(VoteReceived(vote, vote.key_id in event.revoked_key_ids))
+        for proposal in event.report.proposals:
+            self.note_heard(proposal)
+
+    def note_heard(self, heard: VoteReceived | Proposal) -> bool:
+        """Record an own message that another node has sent. Return whether the record is missing it."""
+        place = place_of(heard.vote if isinstance(heard, VoteReceived) else heard)
+        if place <= self._last_place:
+            return False
+        self.is_complete = False
+        if len(self._forgotten) < MAX_FORGOTTEN:
+            self._forgotten.setdefault(place, heard)
+        return True
+
+    def forgotten_at(self, height: int) -> list[VoteReceived | Proposal]:
+        """Return the validator's messages of a height that are missing from its record."""
+        return [heard for place, heard in self._forgotten.items() if place[0] == height]
+
+    def update(self, height: int, directory: Directory) -> None:
+        """Compute ``state`` and ``missing`` for the height that is being decided."""
+        # A member without a peer id cannot be asked. A report from a greater height says nothing about this one: its
+        # sender may have dropped these votes, or may lie about its height. Either way it counts as no answer.
+        others = [member for member in directory.members if member.member_id != self._own_id and member.peer_id]
+        answered = [member for member in others if self._has_answered(member, height)]
+        self.missing = tuple(member.member_id for member in others if member not in answered)
+        if not self.peers_asked or not _is_quorum_with(answered, others, directory):
+            self.state = RecoveryState.WAITING
+        elif self.is_complete:
+            self.state = RecoveryState.DONE
+        elif self.missing and not self._may_skip_missing(height, directory, answered, others):
+            self.state = RecoveryState.WAITING
+        elif height > self._last_doubtful_height():
+            self.state, self.is_complete = RecoveryState.DONE, True
+        elif self.is_needed or self._is_in_every_quorum(directory):
+            self.state = RecoveryState.REPLAYING
+        else:
+            self.state = RecoveryState.STANDBY
+
+    def _has_answered(self, member: Member, height: int) -> bool:
+        answer = self._reports.get(member.peer_id)
+        return answer is not None and answer.report.height <= height
+
+    def _may_skip_missing(
+        self, height: int, directory: Directory, answered: list[Member], others: list[Member]
+    ) -> bool:
+        """Return whether a validator without a complete record can do without the members that have not answered."""
+        if self.is_waived or find_member(directory, self._own_id) is None:
+            return True
+        reports = [self._reports[member.peer_id].report for member in answered]
+        if not self.has_voted_before(height) and not any(report.has_voted_before for report in reports):
+            # A quorum has no earlier votes: the world is new, or all of it has been restored.
+            return True
+        # To sign at a height, the validator needed a quorum's precommits for the height below. That is impossible if
+        # members that overlap every quorum had not even reached the height below when they answered.
+        behind = [member for member in answered if self._has_answered(member, height - 2)]
+        overlaps = sum(member.weight for member in behind) >= f_plus_1_weight(directory)
+        return overlaps and _is_quorum_with(behind, others, directory)
+
+    def _last_doubtful_height(self) -> int:
+        """Return the greatest height at which the validator has forgotten a message, or a peer cannot tell."""
+        heights = [place[0] for place in self._forgotten]
+        heights += [answer.report.height + 1 for answer in self._unsupported_answers()]
+        return max(heights, default=0)
+
+    def _unsupported_answers(self) -> list[VoteReportReceived]:
+        # At height 1, a world with nodes of an older release would otherwise wait before its first block.
+        return [answer for answer in self._reports.values() if not answer.is_supported and answer.report.height > 1]
+
+    def _is_in_every_quorum(self, directory: Directory) -> bool:
+        """Return whether standing by is pointless, because the others can never decide alone."""
+        if self._unsupported_answers():
+            return False  # an older node reveals this validator's votes only when it rebroadcasts them
+        own = find_member(directory, self._own_id)
+        return own is not None and total_weight(directory) - own.weight < quorum_weight(directory)
+
+
+def _before(height: int) -> Place:
+    """Return a place that sorts after all messages of lower heights, and before those of this height."""
+    return (height, -1, 0, 0)
+
+
+def _is_quorum_with(chosen: list[Member], others: list[Member], directory: Directory) -> bool:
+    """Return whether the directory still has a quorum without those of the other members that are not chosen."""
+    excluded_weight = sum(member.weight for member in others if member not in chosen)
+    return total_weight(directory) - excluded_weight >= quorum_weight(directory)

@@ -1,0 +1,43 @@
+"""The waiver with which an administrator lets a recovering validator vote without the reports of all members.
+
+It is a file in the data directory, which the running node polls. A node deletes the file at every start. Otherwise a
+backup could contain the waiver, and restoring that backup would skip the wait without anybody having decided so.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from agentworld_core.errors import StateMismatch
+from agentworld_node.ledger.data_folder import resting_world
+from agentworld_node.storage.errors import FolderLocked, typed_errors
+
+WAIVER = "resume-voting"
+
+
+def create_waiver(data_dir: Path) -> None:
+    """Create the waiver. Raise NotFound if the directory is not a node's, and StateMismatch if its node is stopped."""
+    if not _is_node_running(data_dir):
+        remedy = "start the node, and repeat this command if its status says that it waits for other members"
+        raise StateMismatch("no node is running in this directory", field="--node-data", value=data_dir, remedy=remedy)
+    with typed_errors("writing into the data folder", data_dir):
+        (data_dir / WAIVER).touch()
+
+
+def has_waiver(data_dir: Path) -> bool:
+    """Return whether the waiver exists."""
+    return (data_dir / WAIVER).exists()
+
+
+def remove_waiver(data_dir: Path) -> None:
+    """Delete the waiver if it exists."""
+    with typed_errors("writing into the data folder", data_dir):
+        (data_dir / WAIVER).unlink(missing_ok=True)
+
+
+def _is_node_running(data_dir: Path) -> bool:
+    try:
+        with resting_world(data_dir):
+            return False
+    except FolderLocked:
+        return True

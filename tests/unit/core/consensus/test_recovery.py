@@ -1,0 +1,136 @@
+"""A validator that has just started signs only what cannot contradict its forgotten votes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from agentworld_core.consensus.engine import ConsensusEngine
+from agentworld_core.consensus.events import (
+    BroadcastVote,
+    DurableVotes,
+    LeaseObserved,
+    MissingReportsWaived,
+    PeersAsked,
+    VoteRecord,
+    VoteReportReceived,
+    WorkPending,
+)
+from agentworld_core.consensus.recovery import RecoveryState
+from agentworld_core.consensus.vote_reports import VoteReport, verify_report
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.messages import PRECOMMIT, PREVOTE, Proposal, Vote
+from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
+
+HEIGHT = 5
+EMPTY = VoteRecord()
+INTACT = VoteRecord(is_complete=True, first_height=3, last_height=4)
+
+
+def start(record: VoteRecord, *, holder: str = "b") -> Bench:
+    bench = Bench(work=False, holder=None)
+    bench.engine = ConsensusEngine(bench.engine.settings, DurableVotes(), record)
+    bench.give(LeaseObserved(1, holder))
+    bench.give(WorkPending(pending=True))
+    bench.start_height(HEIGHT)
+    bench.give(PeersAsked())
+    return bench
+
+
+def answer(bench: Bench, names: str, *messages: Vote | Proposal, height: int = HEIGHT, is_new: bool = False) -> None:
+    votes = tuple(signed for signed in messages if isinstance(signed, Vote))
+    proposals = tuple(signed for signed in messages if isinstance(signed, Proposal))
+    for name in names:
+        bench.give(VoteReportReceived(peer_id=f"peer-{name}", report=VoteReport(height, not is_new, votes, proposals)))
+
+
+def signed_values(bench: Bench) -> list[str | None]:
+    return [stored.block_hash for stored, _ in bench.disk_votes]
+
+
+@pytest.mark.parametrize(
+    ("record", "enough"), [(INTACT, "bc"), (EMPTY, "bcd"), (replace(INTACT, is_complete=False), "bcd")]
+)
+def test_a_complete_record_needs_a_quorum_and_any_other_all_members(record: VoteRecord, enough: str) -> None:
+    bench, body = start(record), proposal("b", R(1, 0), height=HEIGHT)
+    answer(bench, enough[:-1])
+    bench.propose(body)
+    bench.fire("propose")
+    assert signed_values(bench) == []
+    answer(bench, enough[-1])
+    assert signed_values(bench) == [body.proposal.block_hash]
+
+
+def test_a_vote_that_is_newer_than_the_record_exposes_an_old_backup() -> None:
+    bench = start(replace(INTACT, last_height=3))
+    answer(bench, "bc", vote("a", R(1, 0), PREVOTE, None, height=4))
+    assert (bench.engine.recovery_state, bench.engine.recovery.missing) == (RecoveryState.WAITING, ("d",))
+    bench.give(MissingReportsWaived())
+    assert bench.engine.recovery_state is RecoveryState.DONE
+
+
+def test_a_peer_that_is_ahead_does_not_vouch_for_this_height() -> None:
+    bench = start(INTACT)
+    answer(bench, "bcd", height=HEIGHT + 1)
+    assert bench.engine.recovery_state is RecoveryState.WAITING
+    bench.start_height(HEIGHT + 1)
+    assert bench.engine.recovery_state is RecoveryState.DONE
+
+
+def test_without_one_member_it_abstains_for_two_heights() -> None:
+    bench = start(EMPTY)
+    answer(bench, "bc")
+    bench.start_height(HEIGHT + 1)
+    assert bench.engine.recovery_state is RecoveryState.WAITING
+    bench.start_height(HEIGHT + 2)
+    assert bench.engine.recovery_state is RecoveryState.DONE
+
+
+def test_a_quorum_without_earlier_votes_starts_without_the_last_member() -> None:
+    bench = start(EMPTY)
+    answer(bench, "bc", is_new=True)
+    assert bench.engine.recovery_state is RecoveryState.DONE
+
+
+def test_it_does_not_propose_again_in_the_round_of_a_forgotten_proposal() -> None:
+    bench = start(EMPTY, holder="a")
+    answer(bench, "bcd", proposal("a", R(1, 0), height=HEIGHT, mark="forgotten").proposal)
+    bench.fire("standby")
+    assert (bench.engine.recovery_state, bench.disk_proposals) == (RecoveryState.REPLAYING, [])
+    bench.give(LeaseObserved(2, "a"))
+    assert len(bench.disk_proposals) == 1
+
+
+def test_a_forgotten_precommit_is_repeated_and_acts_as_a_lock() -> None:
+    bench = start(EMPTY)
+    precommit = vote("a", R(1, 0), PRECOMMIT, "e" * 64, height=HEIGHT)
+    answer(bench, "bcd", precommit)
+    bench.fire("standby")
+    bench.propose(proposal("b", R(1, 0), height=HEIGHT))
+    effects = bench.hear(*(vote(name, R(1, 0), PREVOTE, None, height=HEIGHT) for name in "bc"))
+    assert [sent.vote for sent in only(effects, BroadcastVote)] == [precommit]
+
+    other = proposal("c", R(2, 0), height=HEIGHT)
+    bench.give(LeaseObserved(2, "c"))
+    bench.propose(other)
+    bench.hear(vote("c", R(2, 0), PREVOTE, other, height=HEIGHT))
+    assert signed_values(bench) == [None], "only the prevote before the precommit, and that one is nil"
+    bench.hear(vote("d", R(2, 0), PREVOTE, other, height=HEIGHT))
+    assert signed_values(bench)[1] == other.proposal.block_hash
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        vote("b", R(1, 0), PREVOTE, None),
+        vote("a", R(1, 0), PREVOTE, None, key="b"),
+        replace(vote("a", R(1, 0), PREVOTE, None), height=9),
+        replace(vote("a", R(1, 0), PREVOTE, None), directory_epoch=9),
+    ],
+    ids=["of another validator", "under another key", "changed", "of an unknown epoch"],
+)
+def test_a_report_of_votes_that_the_validator_never_signed_is_refused(wrong: Vote) -> None:
+    verify_report(VoteReport(1, True, (vote("a", R(1, 0), PREVOTE, None),), ()), "a", [FOUR])
+    with pytest.raises(AgentWorldError):
+        verify_report(VoteReport(1, True, (wrong,), ()), "a", [FOUR])

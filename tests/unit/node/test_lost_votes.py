@@ -1,0 +1,178 @@
+"""A validator that returns without its newest votes never contradicts them, and the world continues."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import shutil
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from agentworld_core.codec import decode
+from agentworld_core.consensus.events import Timeouts, WorkPending
+from agentworld_core.ids import protocol, topic
+from agentworld_core.messages import Vote
+from agentworld_node.cli.store import store_app
+from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
+from tests.unit.node.running import MemoryWorld, eventually, memory_world
+
+QUICK = Timeouts(
+    propose_ms=300, propose_step_ms=100, vote_ms=100, vote_step_ms=50, rebroadcast_ms=100, rebroadcast_longest_ms=300
+)
+LEASELESS = dataclasses.replace(PARAMETERS, leaseless=True)
+pytestmark = pytest.mark.slow
+
+
+def data_dir(world: MemoryWorld, name: str) -> Path:
+    return world.material.node_folder(name) / "data"
+
+
+async def start(world: MemoryWorld, *names: str) -> None:
+    for running in await world.start(*names):
+        running.node.engine.settings = dataclasses.replace(running.node.engine.settings, timeouts=QUICK)
+
+
+async def commit(world: MemoryWorld, name: str, prefix: str) -> None:
+    await world.commit(name, registrations(1, prefix=prefix)[1])
+
+
+async def wait_until_ready(world: MemoryWorld, *names: str) -> None:
+    for name in names:
+        await eventually(lambda name=name: world.nodes[name].node.not_ready() is None, what=f"{name} is ready")
+
+
+async def vote_alone(world: MemoryWorld, name: str, *, heard_by: list[str]) -> Vote:
+    """Let a validator prevote nil at the open height of an idle world, as it does for an action that only it holds."""
+    node, witnesses = world.nodes[name].node, [world.nodes[other].node for other in heard_by]
+    votes: list[Vote] = []
+    witnesses[0].network.subscribe(topic("aurora", "consensus.vote"), lambda _, data: votes.append(decode(Vote, data)))
+    others = [peer_id(other) for other in world.nodes if other not in (name, *heard_by)]
+    world.hub.partition([peer_id(name), *map(peer_id, heard_by)], others)
+    node.validator._inbox.put_event(WorkPending(pending=True))
+    vote = await eventually(lambda: next((vote for vote in votes if vote.height > node.ledger.height), None))
+    await eventually(lambda: not any(witness.engine.is_news(vote) for witness in witnesses), what="the vote is held")
+    await world.nodes[name].kill()
+    world.hub.heal()
+    return vote
+
+
+def replace_data(world: MemoryWorld, name: str, backup: Path | None) -> None:
+    shutil.rmtree(data_dir(world, name))
+    if backup is not None:
+        shutil.copytree(backup, data_dir(world, name))
+
+
+def assert_nobody_is_accused(world: MemoryWorld) -> None:
+    assert [name for name, running in world.nodes.items() if len(running.node.ledger.evidence)] == []
+
+
+async def prepare(world: MemoryWorld, tmp_path: Path) -> None:
+    """Commit two blocks, and copy the data directory of v1 to ``backup`` in between."""
+    await start(world)
+    await commit(world, "v0", "a")
+    await world.height(1)
+    await world.nodes["v1"].stop()
+    shutil.copytree(data_dir(world, "v1"), tmp_path / "backup")
+    await start(world, "v1")
+    await wait_until_ready(world, "v1")
+    spare = [name for name in world.nodes if name == "v2"]
+    for name in spare:
+        await world.nodes[name].stop()  # so that block 2 needs a vote of v1, which the backup does not have
+    await commit(world, "v0", "b")
+    for name in spare:
+        await start(world, name)
+    await world.height(2)
+    await wait_until_ready(world, *world.nodes)
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
+    async with memory_world(Material(tmp_path, parameters=LEASELESS), start=False) as created:
+        await prepare(created, tmp_path)
+        yield created
+
+
+@pytest.mark.parametrize("loss", ["empty disk", "old backup"])
+async def test_it_abstains_at_the_height_where_it_has_voted(world: MemoryWorld, tmp_path: Path, loss: str) -> None:
+    vote = await vote_alone(world, "v1", heard_by=["v0", "v2", "v3"])
+    replace_data(world, "v1", tmp_path / "backup" if loss == "old backup" else None)
+    await start(world, "v1")
+    await wait_until_ready(world, "v1")
+    returned = world.nodes["v1"].node
+    # With the default timeouts, a slow machine does not look like a world that needs this validator.
+    returned.engine.settings = dataclasses.replace(returned.engine.settings, timeouts=Timeouts())
+    await commit(world, "v0", "c")
+    await world.height(vote.height)
+    assert returned.metrics.total("agentworld_votes_signed_total") == 0
+
+    await world.nodes["v2"].stop()
+    await commit(world, "v0", "d")
+    assert_nobody_is_accused(world)
+    assert returned.validator.foreign_vote is None
+
+
+@pytest.mark.parametrize("loss", ["empty disk", "old backup"])
+async def test_it_waits_for_the_only_member_that_holds_its_vote(world: MemoryWorld, tmp_path: Path, loss: str) -> None:
+    await vote_alone(world, "v1", heard_by=["v2"])
+    world.hub.partition([peer_id(name) for name in ("v0", "v1", "v3")])
+    replace_data(world, "v1", tmp_path / "backup" if loss == "old backup" else None)
+    await start(world, "v1")
+    returned = world.nodes["v1"].node
+    committing = asyncio.create_task(commit(world, "v0", "c"))
+    await eventually(lambda: "waits for v2" in (returned.not_ready() or ""), what="the status names v2")
+    await eventually(lambda: returned.progress.verdict().state == "RecoveringVotes", what="the verdict")
+    assert returned.metrics.total("agentworld_votes_signed_total") == 0
+
+    world.hub.heal()
+    await committing
+    await world.height(3)
+    assert_nobody_is_accused(world)
+
+
+async def test_an_administrator_ends_the_wait_for_a_member_that_is_gone(world: MemoryWorld) -> None:
+    await world.nodes["v2"].stop()
+    await world.nodes["v1"].stop()
+    words = ["resume-voting", "--node-data", str(data_dir(world, "v1"))]
+    refused = CliRunner().invoke(store_app, words)
+    assert (refused.exit_code, "no node is running" in refused.output) == (1, True)
+    replace_data(world, "v1", None)
+    await start(world, "v1")
+    await eventually(lambda: "store resume-voting" in (world.nodes["v1"].node.not_ready() or ""), what="the advice")
+    assert CliRunner().invoke(store_app, words).exit_code == 0
+    await commit(world, "v0", "c")
+
+
+async def test_after_a_recovery_a_restart_needs_only_a_quorum_again(world: MemoryWorld) -> None:
+    await world.nodes["v1"].stop()
+    replace_data(world, "v1", None)
+    await start(world, "v1")
+    await eventually(lambda: world.nodes["v1"].node.ledger._votes.record().is_complete, what="the recovery is stored")
+    await world.nodes["v2"].stop()
+    await world.nodes["v1"].stop()
+    await start(world, "v1")
+    await commit(world, "v0", "c")
+
+
+async def test_one_of_two_validators_repeats_its_vote_and_the_world_continues(tmp_path: Path) -> None:
+    async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS), start=False) as world:
+        await prepare(world, tmp_path)
+        await vote_alone(world, "v1", heard_by=["v0"])
+        replace_data(world, "v1", None)
+        await start(world, "v1")
+        await commit(world, "v0", "c")
+        assert_nobody_is_accused(world)
+
+
+async def test_it_rejoins_members_of_a_release_without_vote_reports(world: MemoryWorld) -> None:
+    for name in ("v0", "v2", "v3"):
+        world.nodes[name].network._server._handlers.pop(protocol("get_votes"), None)
+    await world.nodes["v1"].stop()
+    replace_data(world, "v1", None)
+    await start(world, "v1")
+    await wait_until_ready(world, "v1")
+    await world.nodes["v2"].stop()
+    await commit(world, "v0", "c")
+    assert_nobody_is_accused(world)
