@@ -13,6 +13,7 @@ from agentworld_client.judge import STALLED_MS, mark_unobserved
 from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
+from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.manifests.statuses import ValidatorStatus, WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
 from agentworld_core.membership.parties import parties
@@ -381,6 +382,8 @@ def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
     if reason == reasons.SYNCING and status is not None and status.sync_state == SYNCING and status.sync_reason:
         # It has not met the others yet. How far it is behind later would be written with every block.
         message = f"it does not catch up yet: {status.sync_reason}"
+    if reason == reasons.SYNCING and status is not None and status.sync_reason.startswith(VOTE_RECORD_LOST):
+        message = status.sync_reason
     if stage == "Pending" and not pod.exists and facts.topology.world.spec.paused:
         reason, message = reasons.PAUSED, "its pod is gone, and none is made while spec.paused of the World is true"
     elif stage == "Pending" and not pod.exists and pod.place:
