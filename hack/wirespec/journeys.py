@@ -98,7 +98,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
 """The ways of each message, but for the requests between nodes."""
 
 
-DIGEST, NOTHING, DRAFT = WORDS = "digest of the asker's set", "nothing", "the genesis as a draft"
+DIGEST, NOTHING, DRAFT, TIME = WORDS = "digest of the asker's set", "nothing", "the genesis as a draft", "the time"
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
@@ -116,6 +116,7 @@ REQUESTS = {
     "prepare_writer": ("writer_transfer", "readiness"),
     "take_writer": ("writer_transfer", "writer"),
     "transfer_writer": ("writer_transfer", "writer"),
+    "get_time": (NOTHING, TIME),
     "lease_changed": (NOTHING, NOTHING),
     "founding": (NOTHING, DRAFT),
 }
