@@ -351,6 +351,15 @@ def _degraded(facts: WorldFacts, node: NodePlan) -> Condition:
     return false(kind)
 
 
+def _sync_blocker(status: NodeStatus) -> str:
+    """Return the node's own reason for not being ready, if that reason does not change with every block."""
+    if status.sync_reason.startswith(VOTE_RECORD_LOST):
+        return status.sync_reason
+    if status.sync_state == SYNCING and status.sync_reason:
+        return f"it does not catch up yet: {status.sync_reason}"
+    return ""
+
+
 def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
     kind, pod = reasons.READY, facts.pod(node.name)
     if facts.obstacle:
@@ -379,11 +388,8 @@ def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
     starting = f"its node is starting: {startup}" if startup else "its pod is starting"
     reason, message = by_stage.get(stage, (reasons.STARTING, starting))
     status = facts.statuses.get(node.name)
-    if reason == reasons.SYNCING and status is not None and status.sync_state == SYNCING and status.sync_reason:
-        # It has not met the others yet. How far it is behind later would be written with every block.
-        message = f"it does not catch up yet: {status.sync_reason}"
-    if reason == reasons.SYNCING and status is not None and status.sync_reason.startswith(VOTE_RECORD_LOST):
-        message = status.sync_reason
+    if reason == reasons.SYNCING and status is not None:
+        message = _sync_blocker(status) or message
     if stage == "Pending" and not pod.exists and facts.topology.world.spec.paused:
         reason, message = reasons.PAUSED, "its pod is gone, and none is made while spec.paused of the World is true"
     elif stage == "Pending" and not pod.exists and pod.place:

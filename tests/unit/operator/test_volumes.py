@@ -7,6 +7,7 @@ import re
 import pytest
 
 from agentworld_client.clock import timestamp
+from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from tests.unit.operator.harness import Harness, running
 
 
@@ -103,3 +104,12 @@ async def test_a_place_that_is_no_name_comes_into_no_command() -> None:
     says = harness.message("World", "aurora", "Degraded")
     assert "curl" not in says
     assert "`kubectl uncordon NODE`" in says
+
+
+@pytest.mark.slow
+async def test_a_validator_on_a_new_volume_names_the_member_that_it_waits_for() -> None:
+    harness = await running(4)
+    harness.nodes.slow_sync = ["aurora-3"]
+    harness.nodes.sync_reason = f"{VOTE_RECORD_LOST}, so it waits for aurora-2 to report its earlier votes"
+    await harness.settle()
+    assert harness.message("Validator", "aurora-3", "Ready") == harness.nodes.sync_reason
