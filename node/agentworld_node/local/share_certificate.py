@@ -29,15 +29,13 @@ def server_context(folder: Path, host: str, now: datetime.datetime) -> tuple[ssl
     """
     file, context = _file_for(folder, host), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     certificate = _read(file)
-    if certificate is not None and now < certificate.not_valid_after_utc:
-        try:
-            context.load_cert_chain(file)
-        except ssl.SSLError:
-            pass  # The private key is damaged, so both are replaced below.
-        else:
-            return context, certificate.fingerprint(hashes.SHA256())
-    certificate = _create(file, host, now)
-    context.load_cert_chain(file)
+    if certificate is None or now >= certificate.not_valid_after_utc:
+        certificate = _create(file, host, now)
+    try:
+        context.load_cert_chain(file)
+    except ssl.SSLError:  # The private key is damaged.
+        certificate = _create(file, host, now)
+        context.load_cert_chain(file)
     return context, certificate.fingerprint(hashes.SHA256())
 
 
