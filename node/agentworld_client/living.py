@@ -18,9 +18,12 @@ from typing import Any
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.documents import document
+from agentworld_client.errors import GatewayError
 from agentworld_client.events import Event, actors_of, concerned
 from agentworld_client.records import is_record
 from agentworld_client.sentences import UNTOLD, in_words
+from agentworld_core.errors import NotAvailable
+from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import Receipt
 from agentworld_core.world.events import ACTION_REJECTED, AGENT_MOVED, AGENT_REGISTERED, MAILBOX_CLEARED, MESSAGE_SENT
 from agentworld_core.world.modules.apply import (
@@ -92,6 +95,8 @@ class Watch:
         self.client = agents[0].client
         self.players = {agent.id: Player(agent, self) for agent in agents}
         self.height = self.rules = 0
+        self.genesis_hash = ""
+        self.is_registering = False
         self.places: dict[str, list[int]] = {}
         self.helpers: set[str] = set()
         self.description: dict[str, Any] = {}
@@ -100,10 +105,29 @@ class Watch:
         self._grown = asyncio.Condition()
 
     async def start(self) -> None:
-        """Registers who is new, and reads the state; ``follow`` may then meet events again that this has in it."""
+        """Register the new agents, and then load the state."""
+        await self.register()
+        await self.load()
+
+    async def register(self) -> None:
+        """Register the agents that are not in the world. In a paused world, this waits until it resumes."""
+        self.is_registering = True
         count = await self.client.value(AgentCount.key().decode())
         spots = newcomers(None if count is None else AgentCount.from_value(count), 0, 0)
         await asyncio.gather(*(player.me.register(*next(spots)) for player in self.players.values()))
+        self.is_registering = False
+
+    async def is_paused(self) -> bool:
+        """Return whether the world is paused. Older nodes and in-process worlds have no time controls."""
+        try:
+            return (await self.client.time()).get("paused") is True
+        except (GatewayError, NotAvailable):
+            # If the gateway is down instead, the request that the caller is waiting for reports that.
+            return False
+
+    async def load(self) -> None:
+        """Read the state. ``follow`` may then see events that the state already includes."""
+        self.genesis_hash = genesis_hash(await self.client.genesis())
         self.rules = RulesRecord.from_value(await self.client.value(RulesRecord.KEY) or {"number": 0}).number
         tip = await self.client.tip()
         self.height = 0 if tip is None else tip.height
@@ -134,8 +158,12 @@ class Watch:
                 await self._read_rules()
                 await changed()
             self.height = block["height"]
-            async with self._grown:
-                self._grown.notify_all()
+            await self.wake()
+
+    async def wake(self) -> None:
+        """Make the callers of ``until`` check their conditions again."""
+        async with self._grown:
+            self._grown.notify_all()
 
     def _take(self, event: Event, actor: str | None) -> None:
         said = event.payload
@@ -188,6 +216,7 @@ class Player:
         """Up to which number messages are done with, and up to which they have left the mailbox."""
         self.has_heard, self._tidying = asyncio.Event(), asyncio.Lock()
         self._lost = self._seen = 0
+        self._notices = deque[str](maxlen=NEWS)
         self._news, self._caused = deque[Event](maxlen=256), deque[Event](maxlen=256)
 
     def take(self, event: Event, actor: str | None) -> None:
@@ -210,6 +239,12 @@ class Player:
                 self._lost += 1
                 self._next_mail(clear=self._watch.rules < MAIL_MAKES_ROOM)  # or its mailbox would take no more
 
+    async def notify(self, notice: str) -> None:
+        """Add a line to the next look, and end a ``wait`` that is in progress."""
+        self._notices.append(notice)
+        self.is_stirred = True
+        await self._watch.wake()
+
     def _next_mail(self, *, clear: bool = True) -> Event:
         self._heard = min(self._mail)
         if clear:
@@ -219,16 +254,21 @@ class Player:
     async def look(self) -> str:
         """Says how things stand, and what is new."""
         watch, me = self._watch, self.me.id
+        is_registering = watch.is_registering  # read first: a registration may be committed during the requests below
         if newest := await watch.client.tip():  # else what a model sees would depend on the machine
             await watch.until(lambda: watch.height >= newest.height)
+        pause = ["The world is paused. Actions wait until it resumes."] if await watch.is_paused() else []
         tables = [(name, key) for name, key in watch.tables().items() if "." in name][:ROWS]
         rows = {name: await watch.client.value(key + me) for name, key in tables}
         if me not in watch.places:
-            return "\n".join(["You are no longer in the world, and can only watch.", *self._what_is_new()])
+            absence = "You are no longer in the world, and can only watch."
+            if is_registering:
+                absence = "You are not in the world yet: your registration is waiting."
+            return "\n".join([absence, *pause, *self._what_is_new()])
         x, y = watch.places[me]
         near = heapq.nsmallest(NEAR + 1, watch.places.items(), lambda one: math.dist(one[1], (x, y)))
         others = [f"{quoted(name)} at {place}" for name, place in near if name != me][:NEAR]
-        lines = [f"You are {quoted(me)} at {[x, y]}, in block {watch.height}."]
+        lines = [f"You are {quoted(me)} at {[x, y]}, in block {watch.height}.", *pause]
         lines += [f"Nearest of {len(watch.places) - 1} others: {', '.join(others)}." if others else "You are alone."]
         states = [f"{name}: {quoted(state, LINE, me)}" for name, state in watch.states.items() if state is not None]
         lines += states[:MODULES]
@@ -237,7 +277,10 @@ class Player:
 
     def _what_is_new(self) -> list[str]:
         """Returns messages, the oldest first; then the newest of what concerns it, and of what else modules say."""
-        lines = [f"{self._lost} old messages are gone unread."] if self._lost else []
+        lines = [*self._notices]
+        self._notices.clear()
+        if self._lost:
+            lines.append(f"{self._lost} old messages are gone unread.")
         mail = list[str]()
         while self._mail and len(mail) < NEWS and sum(map(len, mail)) < LINE:
             mail.append(told(self._next_mail()))
@@ -265,13 +308,31 @@ class Player:
             if isinstance(state, dict):
                 state = {name: state[name] for name in sorted(state) if name.startswith(begins) and name > after}
             return f"{table}: {quoted(state, ROWS * LINE, self.me.id)}"
-        found = await self._watch.client.state_entries(prefix + begins, most=ROWS + 1, after=after and prefix + after)
+        found = await self._visible_entries(prefix + begins, after=after and prefix + after)
         rows = {
             row["key"][len(prefix) :]: row["value"]["position"] if table == "agents" else row["value"] for row in found
         }
         room = LINE * ROWS // max(len(rows), 1)
         lines = [f"{quoted(key, MAIL)}: {quoted(value, room)}" for key, value in rows.items()][:ROWS]
         return "\n".join(lines + ["There are more: read on after the last."] * (len(rows) > ROWS)) or "There is none."
+
+    async def _visible_entries(self, prefix: str, *, after: str) -> list[dict[str, Any]]:
+        """Return one page of state entries, and one more entry if there is a next page."""
+        visible: list[dict[str, Any]] = []
+        batch_size = ROWS + 1
+        while True:
+            entries = await self._watch.client.state_entries(prefix, most=batch_size, after=after)
+            visible += [entry for entry in entries if not self._is_hidden(entry)]
+            if len(visible) > ROWS or len(entries) < batch_size:
+                return visible[: ROWS + 1]
+            after, batch_size = entries[-1]["key"], 256  # a study may have thousands of seals in a row
+
+    def _is_hidden(self, entry: dict[str, Any]) -> bool:
+        """Return whether an entry is one that a look hides too: a helper agent, or the seal of a record."""
+        table, _, name = entry["key"].partition("/")
+        if table == "agent":
+            return "helper" in entry["value"] and name not in self._watch.players
+        return table == "object" and is_record(name)
 
     async def outcome(self, receipt: Receipt) -> str:
         """Says what has come of an action of its own."""

@@ -9,6 +9,7 @@ import asyncio
 import fcntl
 import json
 import os
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,8 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.documents import document
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.history import chain_at
+from agentworld_client.source import WorldSource
 from agentworld_client.system_errors import reason_of
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
@@ -26,6 +29,9 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE
 
 _PREFIX = "record-"
+
+StateReader = Callable[[str], Awaitable[Value]]
+"""Returns the value of a state key, or None."""
 
 
 def is_record(object_id: object) -> bool:
@@ -45,9 +51,15 @@ class Record:
             says, remedy = f"cannot be written: {reason_of(error)}", "name a folder, which gets a file for each agent"
             raise InvalidField(says, field="record", value=path, remedy=remedy) from None
         self._hash, self._lines, self._sealed, self._object = blake3(), 0, 0, ""
+        self._sealing = asyncio.Lock()  # two seals at once would both try to create the object
 
     async def begin(self, **facts: Any) -> None:
         """Writes who plays from now on, and seals that; raises when the file is not as the ledger knows it."""
+        await self.resume(**facts)
+        await self.seal()
+
+    async def resume(self, **facts: Any) -> None:
+        """Lock and check the file, and write the line that starts this run. This sends no action."""
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -55,7 +67,7 @@ class Record:
         world = genesis_hash(await self._me.client.genesis())
         facts = {"agent": self._me.id, "genesis_hash": world, **facts}
         if self.path.stat().st_size:
-            first, sealed = await _seal_of(self.path, self._me.client)
+            first, sealed = await _seal_of(self.path, self._me.client, self._me.client.value)
             if first["agent"] != self._me.id:
                 raise InvalidField("is the record of another agent", field=str(self.path), value=first["agent"])
             self._object, self._sealed = first["object"], 0 if sealed is None else sealed["lines"]
@@ -69,7 +81,6 @@ class Record:
             # By the key, so that nobody else can make this object first.
             self._object = _PREFIX + content_id(self._me.agent.signer.pem() + json.dumps(facts).encode())[:24]
         self.write(object=self._object, **facts)
-        await self.seal()
 
     def write(self, **entry: Any) -> None:
         """Adds a line."""
@@ -84,6 +95,10 @@ class Record:
 
     async def seal(self) -> None:
         """Brings the hash of all lines so far into the ledger, unless it is there, or the agent has left."""
+        async with self._sealing:
+            await self._seal()
+
+    async def _seal(self) -> None:
         lines = self._lines
         if lines > self._sealed:
             data: Value = {"lines": lines, "hash": self._hash.hexdigest()}
@@ -100,12 +115,26 @@ class Record:
         self._file.close()
 
 
-async def check(path: Path, client: GatewayClient) -> dict[str, Any]:
-    """Returns what of a record the ledger vouches for, as the node says it.
+async def state_reader(source: WorldSource) -> StateReader:
+    """Return a reader of the newest state. For an archive or a data directory, this rebuilds the state."""
+    if isinstance(source, GatewayClient):
+        return source.value
+    tree = (await chain_at(source, await source.genesis(), None)).tree
 
-    HashMismatch when a sealed line is changed or missing, or an action of it is not in its block.
+    async def read(key: str) -> Value:
+        data = tree.get(key.encode())
+        return None if data is None else decode_value(data)
+
+    return read
+
+
+async def check(path: Path, client: WorldSource, *, read_state: StateReader | None = None) -> dict[str, Any]:
+    """Check a record against a gateway, an archive or a data directory, and return how much of it is sealed.
+
+    Raises HashMismatch if a sealed line is changed or missing, or one of its actions is not in its block. To check
+    several records, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
-    first, sealed = await _seal_of(path, client)
+    first, sealed = await _seal_of(path, client, read_state or await state_reader(client))
     if sealed is None:
         raise HashMismatch(f"the ledger has no hash of this record, in {first['object']}", field=str(path))
     actions = number = 0
@@ -119,7 +148,7 @@ async def check(path: Path, client: GatewayClient) -> dict[str, Any]:
     return {"agent": first["agent"], "object": first["object"], **sealed, "actions": actions, "unsealed": unsealed}
 
 
-async def _actions_beside(said: Any, agent: str, client: GatewayClient) -> list[dict[str, Any]]:
+async def _actions_beside(said: Any, agent: str, client: WorldSource) -> list[dict[str, Any]]:
     """Returns the actions of an agent, as a record has them, in the block that a line names."""
     height = said.get("height") if isinstance(said, dict) else None
     actions = (await client.block(height)).batch.actions if type(height) is int and height > 0 else ()
@@ -135,7 +164,9 @@ async def _actions_beside(said: Any, agent: str, client: GatewayClient) -> list[
     ]
 
 
-async def _seal_of(path: Path, client: GatewayClient) -> tuple[dict[str, Any], dict[str, Any] | None]:
+async def _seal_of(
+    path: Path, client: WorldSource, read_state: StateReader
+) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """Returns the first line of a record, and what the ledger has of it, once that is found to fit."""
     with path.open("rb") as file:
         first = _entry(line := file.readline(), path, 1)
@@ -143,7 +174,7 @@ async def _seal_of(path: Path, client: GatewayClient) -> tuple[dict[str, Any], d
             raise HashMismatch("is no record of `agentworld mcp`, or has lost its first line", field=str(path))
         if first["genesis_hash"] != genesis_hash(await client.genesis()):
             raise WrongWorld("is a record of another world", field=str(path), remedy="use a folder for each world")
-        found: Any = await client.value(f"object/{first['object']}")
+        found: Any = await read_state(f"object/{first['object']}")
         if found is None:
             return first, None
         sealed, hashed = found["data"] if isinstance(found["data"], dict) else {}, blake3(line)
@@ -160,4 +191,6 @@ def _entry(line: bytes, path: Path, number: int) -> dict[str, Any]:
     try:
         return dict(json.loads(line))
     except (ValueError, TypeError):
-        raise HashMismatch("is no line of a record of `agentworld mcp`", field=f"{path}, line {number}") from None
+        message = "is no line of a record of `agentworld mcp`"
+        remedy = "if this file is an archive, pass it with --source" if number == 1 else None
+        raise HashMismatch(message, field=f"{path}, line {number}", remedy=remedy) from None

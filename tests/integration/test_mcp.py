@@ -20,6 +20,7 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.types import ToolListChangedNotification
 
 from agentworld_client.agent import connect
+from agentworld_client.files import user_folder
 from tests.integration.test_developing import session
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, world
 
@@ -131,6 +132,9 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
         assert [(one["actions"], one["unsealed"]) for one in json.loads(checked.stdout)["records"]] == [(2, 0), (1, 0)]
         # The client of ada kills a server that needs more than a moment, whose last lines are then not sealed.
         assert (await run_cli("records", str(folder))).stdout.count("record-") == 4
+        assert (await run_cli("export", str(tmp_path / "world.tar"))).returncode == 0
+        archived = await run_cli("records", *files, "--source", str(tmp_path / "world.tar"), "-o", "json")
+        assert archived.stdout == checked.stdout
         path = folder / "cleo.jsonl"
         path.write_text(path.read_text().replace("good morning", "good night"))
         changed = await run_cli("records", str(path))
@@ -138,6 +142,7 @@ async def test_models_live_in_a_town_whose_rules_change(tmp_path, monkeypatch):
 
 
 async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
         monkeypatch.setenv("AGENTWORLD_GATEWAY", local.client().url)
@@ -178,8 +183,15 @@ async def test_tokens_limits_restarts_and_ends(tmp_path, monkeypatch):
                 await until(has_moved, "the world is back")
             code, says = await ended(process, signal.SIGINT)
             assert (code, "Traceback" in says) == (0, False), says
-        async with mcp_process(*words) as process:
-            assert (await first_line(process))["tokens"] == served["tokens"]
+        async with mcp_process(*words, "-a", "newcomer") as process, aiohttp.ClientSession() as http:
+            restarted = await first_line(process)
+            assert restarted["tokens"].items() > served["tokens"].items()
+            assert [path.name.partition("-")[0] for path in user_folder().glob(".mcp-secrets/*")] == ["newcomer"]
+            renewed = json.loads((await run_cli("mcp", "-a", "ada", "--renew", "-o", "json")).stdout)
+            async with http.post(restarted["url"], json={}, headers={"Authorization": f"Bearer {token}"}) as answer:
+                assert answer.status == 401
+            async with on_http(restarted | renewed, "ada") as ada:
+                assert 'You are "ada"' in await call(ada, "look")
         async with mcp_process("-a", "ada", "--record", tmp_path) as process:
             process.stdin.write(b'{"jsonrpc": "2.0", "id": 1, "method": "ping"}\n')
             assert (await first_line(process))["id"] == 1
