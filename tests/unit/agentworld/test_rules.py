@@ -230,7 +230,7 @@ def test_only_the_state_outlives_a_call(mistakes, native):
 def test_a_rule_that_a_test_calls_changes_no_variable_either(mistakes, monkeypatch):
     monkeypatch.syspath_prepend(mistakes.parent)
     rules = importlib.import_module("rules")
-    monkeypatch.delitem(sys.modules, "rules")
+    del sys.modules["rules"]  # monkeypatch would put it back after the test
     assert [call(rules.remember, {}).result for _ in range(2)] == [1, 1]
     assert rules.SEEN == []
 

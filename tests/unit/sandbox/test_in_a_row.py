@@ -118,6 +118,7 @@ KINDS += ["town.expel", "agent.leave", "agent.register"]
 
 
 @needs_native
+@pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")  # some actions fail on purpose
 def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path, monkeypatch):
     early = []
     ask = CallsInARow.take
