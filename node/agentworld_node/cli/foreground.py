@@ -27,6 +27,7 @@ from agentworld_node.interpreter import check_interpreter
 from agentworld_node.late_certificates import late_certificates
 from agentworld_node.logs import LogFormatter
 from agentworld_node.storage.errors import HistoryMissing
+from agentworld_node.storage.startup_progress import StartupProgress
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
@@ -70,33 +71,39 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     # Late, because it brings the network in, which takes its time.
     with late_certificates():
         from agentworld_node.api.server import http_server
+        from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.late_sandbox import LateSandbox
     from agentworld_node.node import Node
     from agentworld_node.sync.regaining import regain_snapshot
 
     collect_rarely()
     sandbox = LateSandbox(Path(settings.data_folder) / "native-modules")
-    try:
-        running = Node(settings, sandbox=sandbox)
-    except HistoryMissing as lost:
-        await regain_snapshot(settings, lost, sandbox=sandbox)
-        running = Node(settings, sandbox=sandbox)
-    collect_rarely()
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(LoopErrors().handle)
-    loop.add_signal_handler(signal.SIGTERM, partial(running.stop, after_seconds=drain_seconds))
-    loop.add_signal_handler(signal.SIGINT, running.stop)
-    await running.run(
-        http_server(running),
-        ready=lambda: logging.getLogger("agentworld").info(
-            "node %s of world %s at height %d, http port %d, peer id %s",
-            settings.node_id,
-            settings.world_id,
-            running.ledger.height,
-            running.http_port,
-            running.network.peer_id,
-        ),
-    )
+    progress = StartupProgress()
+    with StartupServer(settings, progress) as startup_server:
+        try:
+            running = Node(settings, sandbox=sandbox, startup=progress)
+        except HistoryMissing as lost:
+            progress.report("fetching a snapshot from peers or the bucket")
+            await regain_snapshot(settings, lost, sandbox=sandbox)
+            running = Node(settings, sandbox=sandbox, startup=progress)
+        collect_rarely()
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(LoopErrors().handle)
+        loop.add_signal_handler(signal.SIGTERM, partial(running.stop, after_seconds=drain_seconds))
+        loop.add_signal_handler(signal.SIGINT, running.stop)
+        server = http_server(running)
+        startup_server.stop_before(server)
+        await running.run(
+            server,
+            ready=lambda: logging.getLogger("agentworld").info(
+                "node %s of world %s at height %d, http port %d, peer id %s",
+                settings.node_id,
+                settings.world_id,
+                running.ledger.height,
+                running.http_port,
+                running.network.peer_id,
+            ),
+        )
 
 
 def collect_rarely() -> None:

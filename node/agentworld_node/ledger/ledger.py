@@ -76,6 +76,7 @@ from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.ledger.retention import Retention
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import Signed
 from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
 
@@ -157,6 +158,7 @@ class Ledger:
         files: FileSystem = LOCAL_FILES,
         is_verified: Verified = lambda _envelope_id: False,
         executes: bool = True,
+        progress: StartupProgress | None = None,
     ) -> Ledger:
         """Opens the ledger of a data folder, executing again what came after the last snapshot.
 
@@ -166,18 +168,24 @@ class Ledger:
         when there is no room for what must be written again.
         """
         expected = genesis_hash(genesis)
-        opened = DataFolder.open(folder, genesis_hash=expected, files=files)
+        progress = progress or StartupProgress()
+        opened = DataFolder.open(folder, genesis_hash=expected, files=files, progress=progress)
         try:
             world = opened.world
+            progress.report("loading the latest snapshot")
             recovery = Recovery(genesis, world, sandbox=sandbox)
             chain = recovery.start_chain() if executes else recovery.chain_without_state()
+            first, tip = chain.height, world.tip()
+            block_count = 0 if tip is None else tip.height - first
             for bundle, execution in recovery.replay(chain) if executes else ():
+                progress.report("replaying the blocks after the snapshot", bundle.block.height - first, block_count)
                 # What a disk has lost of these is stored again.
                 if world.wrong(execution.blobs):
                     put_bundle(world, bundle, execution=execution)
                 if has_snapshot(bundle.block, world):
                     world.put_snapshot(bundle.block.height)  # the node has ended before it had noted that
                 chain = execution.chain_after(bundle.block)
+            progress.report("preparing modules and the network")
             if sandbox is not None:
                 warm_up(chain.tree, sandbox)
             if world.fact(GENESIS) is None or not world.has(expected):
@@ -239,6 +247,11 @@ class Ledger:
     def full(self) -> bool:
         """True while the disk or the blobs take nothing more."""
         return self.persistence.full
+
+    @property
+    def write_problem(self) -> str:
+        """Why the ledger takes no new work for now, with the remedy: it is full or locked. Empty if it takes work."""
+        return self.persistence.write_problem
 
     @property
     def failure(self) -> AgentWorldError | None:
@@ -496,7 +509,7 @@ class Ledger:
 
     def note_events(self, notes: Sequence[tuple[int, EventKeys]]) -> None:
         """Notes by what events are found in blocks that lack this, if the disk takes it."""
-        if notes and not self.full and self.failure is None:
+        if notes and not self.write_problem and self.failure is None:
             with suppress(AgentWorldError), self._world.impatient():
                 self._world.note_events(notes)
 

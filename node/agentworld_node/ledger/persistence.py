@@ -1,7 +1,8 @@
 """Writes of the ledger into its files.
 
-A full disk is waited out, unless ``waits_for_room`` is False. Any other failure is final: ``failure`` names it,
-``broken`` returns, and only a restart, which begins from what is really on the disk, helps.
+A full disk and a lock of another process are waited out, unless ``waits_for_room`` is False. Any other failure is
+final: ``failure`` names it, ``broken`` returns, and only a restart, which begins from what is really on the disk,
+helps.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_node.ledger.data_folder import DataFolder
@@ -33,6 +35,10 @@ class Persistence:
         self.waits_for_room = True
         self.max_bytes = 0
         """How large the world file may get before no new work is taken; 0 is no limit."""
+        self._is_at_limit = False
+        # The file that each waiting write has found locked. One flag would not do: a vote that is written meanwhile
+        # would clear it while the world file is still locked.
+        self._locked_files: dict[object, str] = {}
         self._folder = folder
         self._quick_seconds = files.quick_seconds
         self._took_seconds = 0.0
@@ -40,6 +46,17 @@ class Persistence:
         self._broken = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._checkpoint: asyncio.Future[None] | None = None
+
+    @property
+    def write_problem(self) -> str:
+        """Why no new work is taken for now, with the remedy; empty if it is taken."""
+        if self.full and self._is_at_limit:
+            return "the data folder is full: it has reached spec.storage.maxBlobBytes; raise that limit"
+        if self.full:
+            return "the data folder is full; free space or enlarge the volume"
+        for name in tuple(self._locked_files.values()):
+            return f"another process has locked {name}; close the program that is writing to it (`fuser` names it)"
+        return ""
 
     def fail(self, error: AgentWorldError) -> None:
         """Notes that the ledger cannot go on, and wakes the tasks that wait for that; the first reason stays."""
@@ -57,28 +74,43 @@ class Persistence:
 
     async def write(self, work: Callable[[], object], *, is_small: bool = False) -> None:
         """Returns when the transactions of a function are on the disk, which is tried again while there is no room."""
-        while True:
-            if self.failure is not None:
-                raise self.failure  # what a disk has refused to sync may be lost, whatever it says the next time
-            try:
-                await self._turn(work, is_small=is_small)
-            except (StorageFull, Busy) as error:
-                if not self.waits_for_room:
-                    raise
-                if not self.full:
-                    log.error("the data folder takes nothing more, waiting: %s", error)  # noqa: TRY400
-                self.full = True
+        this_write = object()
+        try:
+            while not await self._try_write(work, this_write, is_small=is_small):  # noqa: ASYNC110 - no event tells
                 await asyncio.sleep(self.room_retry_seconds)
-            except AgentWorldError as error:
-                self.fail(error)
-                raise
-            else:
-                break
+        finally:
+            if name := self._locked_files.pop(this_write, None):
+                log.info("no longer waiting for the lock on %s", name)
         self.found_room()
         if self._folder.world.unsettled_bytes > CHECKPOINT_BYTES and (
             self._checkpoint is None or self._checkpoint.done()
         ):
             self._checkpoint = asyncio.ensure_future(self._settle())
+
+    async def _try_write(self, work: Callable[[], object], this_write: object, *, is_small: bool) -> bool:
+        """Run the transactions of a function, and return False if they have to wait for space or for a lock."""
+        if self.failure is not None:
+            raise self.failure  # what a disk has refused to sync may be lost, whatever it says the next time
+        try:
+            await self._turn(work, is_small=is_small)
+        except StorageFull as error:
+            if not self.waits_for_room:
+                raise
+            if not self.full:
+                log.error("the data folder takes nothing more, waiting: %s", error)  # noqa: TRY400
+            self.full, self._is_at_limit = True, False
+            return False
+        except Busy as error:
+            if not self.waits_for_room:
+                raise
+            if not self._locked_files:
+                log.error("another process has locked %s; waiting until it releases the lock", error.value)  # noqa: TRY400
+            self._locked_files[this_write] = Path(str(error.value)).name
+            return False
+        except AgentWorldError as error:
+            self.fail(error)
+            raise
+        return True
 
     async def _turn(self, work: Callable[[], object], *, is_small: bool) -> None:
         began = time.perf_counter()
@@ -115,7 +147,7 @@ class Persistence:
             log.error("the data folder has reached spec.storage.maxBlobBytes: no new work is taken")
         if self.full and not full:
             log.info("the data folder takes data again")
-        self.full = full
+        self.full = self._is_at_limit = full
 
     def close(self) -> None:
         """Closes the files; a transaction that has begun is finished first."""

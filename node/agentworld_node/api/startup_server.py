@@ -1,0 +1,102 @@
+"""HTTP server of a node that is still loading its data directory.
+
+An integrity check, a rebuild or a migration can take hours. If nothing answered ``/livez`` in that time, Kubernetes
+would kill the container again and again. The server has its own thread, because loading blocks the main one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import threading
+from pathlib import Path
+from typing import Self
+
+from aiohttp import web
+
+from agentworld_client.startup import Startup
+from agentworld_core.planning.node_config import NodeConfig
+from agentworld_node.api.limits import server_log
+from agentworld_node.api.requests import errors_as_json
+from agentworld_node.network.port import hosts_to_listen_on
+from agentworld_node.storage.startup_progress import StartupProgress
+from agentworld_node.storage.world_file import WORLD
+
+log = logging.getLogger(__name__)
+
+# Most starts have finished by then, and need no second server.
+DELAY_SECONDS = 0.5
+# A start without progress for this long has stalled. Some steps are one SQL statement that reads the whole world file
+# and cannot report progress, so the time that a very slow disk needs for that is added.
+STALL_SECONDS = 600.0
+SLOW_DISK_BYTES_PER_SECOND = 2**20
+
+
+class StartupServer:
+    """Answers on the node's HTTP port until ``stop``: alive, but not ready, with the progress as the reason."""
+
+    def __init__(self, config: NodeConfig, progress: StartupProgress):
+        self._config = config
+        self._progress = progress
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="startup-server")
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def stop(self) -> None:
+        """Return once the port is free again; calling it twice does nothing."""
+        self._stopped.set()
+        self._thread.join()
+
+    def stop_before(self, server: web.AppRunner) -> None:
+        """Keep answering until the node's own server is about to listen."""
+
+        async def stop(_app: web.Application) -> None:
+            self.stop()
+
+        server.app.on_startup.append(stop)
+
+    def _run(self) -> None:
+        if not self._stopped.wait(DELAY_SECONDS):
+            asyncio.run(self._serve())
+
+    async def _serve(self) -> None:
+        app = web.Application(middlewares=[errors_as_json])
+        probes = [web.get("/livez", self._livez), web.get("/readyz", self._readyz)]
+        app.add_routes([*probes, web.route("*", "/{path:.*}", self._refuse)])
+        runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=0.5)
+        await runner.setup()
+        try:
+            for host in hosts_to_listen_on(self._config.http_host):
+                await web.TCPSite(runner, host, self._config.http_port).start()
+            await asyncio.to_thread(self._stopped.wait)
+        except OSError as error:
+            # If the port is still taken after loading, the node's own server fails with the remedy.
+            log.warning("cannot answer probes while the node is starting: %s", error)
+        finally:
+            await runner.cleanup()
+
+    def _startup(self) -> Startup:
+        limit_seconds, idle_seconds = STALL_SECONDS, self._progress.idle_seconds
+        with contextlib.suppress(FileNotFoundError):
+            limit_seconds += Path(self._config.data_folder, WORLD).stat().st_size / SLOW_DISK_BYTES_PER_SECOND
+        if idle_seconds <= limit_seconds:
+            return Startup(self._progress.description)
+        stall = f"no progress for over {limit_seconds // 60:.0f} minutes; check the disk, then restart the node"
+        return Startup(f"{self._progress.description}: {stall}", is_stalled=True)
+
+    async def _livez(self, _request: web.Request) -> web.Response:
+        startup = self._startup()
+        return web.Response(text=f"{startup.to_error().message}\n", status=503 if startup.is_stalled else 200)
+
+    async def _readyz(self, _request: web.Request) -> web.Response:
+        return web.Response(text=f"{self._startup().to_error().message}\n", status=503)
+
+    async def _refuse(self, _request: web.Request) -> web.Response:
+        raise self._startup().to_error()

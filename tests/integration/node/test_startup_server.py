@@ -1,0 +1,61 @@
+"""The server of a starting node fails the liveness probe only when the start has stalled."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from agentworld_node.api import startup_server
+from agentworld_node.api.startup_server import StartupServer
+from agentworld_node.local.processes import free_port
+from agentworld_node.storage.startup_progress import StartupProgress
+from tests.integration.node.cluster_of_nodes import until
+from tests.unit.node.material import Material
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture(autouse=True)
+def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup_server, "DELAY_SECONDS", 0)
+
+
+def create_sparse_file(path: Path, size: int) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        file.truncate(size)
+
+
+async def test_a_start_without_progress_fails_the_liveness_probe(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, progress = Material(tmp_path).config("v0", http_port=free_port()), StartupProgress()
+    progress.report("migrating", 1, 4)
+
+    async def livez() -> tuple[int, str] | None:
+        try:
+            async with aiohttp.request("GET", f"http://127.0.0.1:{config.http_port}/livez") as response:
+                return response.status, await response.text()
+        except aiohttp.ClientConnectorError:
+            return None
+
+    with StartupServer(config, progress):
+        assert await until(livez, "the server listens") == (200, "the node is starting: migrating, 25%\n")
+        monkeypatch.setattr(StartupProgress, "idle_seconds", startup_server.STALL_SECONDS + 60)
+        status, text = await livez()
+        assert (status, "migrating, 25%: no progress for over 10 minutes" in text) == (503, True)
+
+        # One statement may need longer than that to read a large file.
+        create_sparse_file(Path(config.data_folder, "world.sqlite"), 100 * startup_server.SLOW_DISK_BYTES_PER_SECOND)
+        assert (await livez())[0] == 200
+    assert await livez() is None
+
+
+async def test_a_port_that_is_taken_does_not_stop_the_start(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        config = Material(tmp_path).config("v0", http_port=other.getsockname()[1])
+        with StartupServer(config, StartupProgress()):
+            await until(lambda: "cannot answer probes" in caplog.text, "the warning is logged")

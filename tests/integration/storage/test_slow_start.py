@@ -1,0 +1,84 @@
+"""A node process that rebuilds its world file answers the probes, and resumes after SIGKILL."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from agentworld_node.storage.world_file import WORLD, WorldFile
+from tests.integration.node.cluster_of_nodes import NodeProcess, cluster, until
+from tests.unit.node.material import Material, registrations
+from tests.unit.node.storage.damage import flip_page
+
+pytestmark = pytest.mark.integration
+
+# Stands for a long history: the batches are small, and the node stops for good after it has copied 300 rows.
+SLOW_NODE = """
+import itertools, threading
+from agentworld_node.cli import main
+from agentworld_node.ledger import taking_over
+
+blobs_of, count = taking_over.blobs_of, itertools.count()
+
+def hang_eventually(*row):
+    if next(count) == 300:
+        print("hanging", flush=True)
+        threading.Event().wait()
+    return blobs_of(*row)
+
+taking_over.BATCH_ROWS, taking_over.blobs_of = 100, hang_eventually
+main()
+"""
+
+
+def pad_and_damage(path: Path) -> None:
+    with WorldFile(path) as world:
+        world.put(str(number).encode() for number in range(1000))
+        world.note(in_use="damaged")
+        ((page,),) = world._rows("SELECT rootpage FROM sqlite_master WHERE name = 'kinds'")
+    flip_page(path, page=page)
+
+
+async def percent_when_killed(node: NodeProcess) -> int:
+    """Start the slow node, check its answers once it hangs, and kill it."""
+    node.log.unlink()
+    node.start()
+    await until(lambda: "hanging" in node.log.read_text(), "the rebuild is under way")
+
+    async def is_live() -> bool:
+        return (await node.get("/livez"))[0] == 200
+
+    await until(is_live, "/livez answers", seconds=60)
+    status, reason = await node.get("/readyz", seconds=60)
+    progress = re.fullmatch(
+        r"the node is starting: rebuilding the damaged world.sqlite: copying blobs, (\d+)%\n", reason
+    )
+    assert (status, progress is not None) == (503, True), reason
+    status, body = await node.get("/v1/status", seconds=60)
+    assert (status, '"retryable": true' in body, reason.strip() in body) == (503, True, True)
+    await node.kill()
+    return int(progress[1])
+
+
+async def test_a_rebuild_answers_the_probes_and_resumes_after_a_kill(tmp_path: Path) -> None:
+    material = Material(tmp_path, validators=("v0",))
+    async with cluster(material) as world:
+        node = world["v0"]
+        await world.start()
+        await world.commit("v0", registrations(3)[1])
+        head = await world.same_head()
+        await node.stop()
+        await asyncio.to_thread(pad_and_damage, Path(material.config("v0").data_folder, WORLD))
+
+        arguments = node.command()[3:]
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setattr(node, "command", lambda: (sys.executable, "-c", SLOW_NODE, *arguments))
+            first, second = await percent_when_killed(node), await percent_when_killed(node)
+        assert 20 < first < 40 < second < 70
+
+        await world.start()
+        assert await world.same_head() == head
