@@ -69,6 +69,10 @@ METRICS: dict[str, tuple[str, str]] = {
     "agentworld_state_bytes": ("gauge", "Size of the world's state, as its limit counts it"),
     "agentworld_state_limit_bytes": ("gauge", "Maximum size of the world's state; 0 before protocol version 4"),
     "agentworld_storage_full": ("gauge", "1 while the data folder is full"),
+    "agentworld_storage_locked": (
+        "gauge",
+        "1 while the node waits for another process to unlock one of its SQLite files",
+    ),
     "agentworld_storage_used_ratio": ("gauge", "How full the disk with the data folder is, from 0 to 1"),
     "agentworld_bucket_age_seconds": ("gauge", "Age of the last complete copy in the bucket; 0 without a bucket"),
     "agentworld_bucket_height": ("gauge", "Last block up to which the bucket has all; 0 without a bucket"),

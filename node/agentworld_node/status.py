@@ -96,7 +96,7 @@ class StatusReporter:
             connected_peers=tuple(node.network.connected()),
             expected_peers=len(node.peers_file.content),
             members=_members(node),
-            storage_state="full" if ledger.full else "ok",
+            storage_state=_storage_state(node),
             storage_used_percent=int(100 * used_ratio(node)),
             storage_checked=node.healer.is_whole,
             storage_missing=missing,
@@ -137,6 +137,12 @@ class StatusReporter:
                 "store_answers": lease.answers,
             }
         return document | _view_document(view, snapshot.connected)
+
+
+def _storage_state(node: Node) -> str:
+    if node.ledger.full:
+        return "full"
+    return "locked" if node.ledger.write_problem else "ok"
 
 
 def used_ratio(node: Node) -> float:
@@ -257,6 +263,7 @@ def register_gauges(node: Node) -> None:
     gauge("agentworld_state_bytes", lambda: state_size(ledger.chain.tree))
     gauge("agentworld_state_limit_bytes", lambda: state_limit(ledger.chain.tree))
     gauge("agentworld_storage_full", lambda: int(ledger.full))
+    gauge("agentworld_storage_locked", lambda: int(_storage_state(node) == "locked"))
     gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
     gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
     gauge("agentworld_bucket_height", lambda: node.bucket.height)

@@ -143,6 +143,7 @@ STALLED_MS = 10_000
 
 IDLE, MOVING = "Idle", "Moving"
 STARTING, NODE_FAILED, STORAGE_FULL, CATCHING_UP = "Starting", "NodeFailed", "StorageFull", "CatchingUp"
+STORAGE_LOCKED = "StorageLocked"
 COMMITTING, FETCHING_BLOCK, PACING, BUILDING = "Committing", "FetchingBlock", "Pacing", "Building"
 NO_QUORUM, NO_WRITER, WRITER_AWAY, LEASE_UNREACHABLE = "NoQuorum", "NoWriter", "WriterAway", "LeaseUnreachable"
 UNKNOWN_WRITER = "UnknownWriter"
@@ -185,6 +186,7 @@ class ConsensusSnapshot:
     waited_ms: int = 0
     failure: str | None = None
     storage_full: bool = False
+    write_problem: str = ""
     behind: str | None = None
     abstention: str | None = None
     """The reason why the node does not vote until it has recovered its vote record."""
@@ -210,7 +212,7 @@ class ProgressVerdict:
 def verdict(snapshot: ConsensusSnapshot) -> ProgressVerdict:
     """Returns why the world makes progress or does not, as far as this node knows."""
     state, message = _reason(snapshot)
-    always = (NODE_FAILED, STORAGE_FULL)
+    always = (NODE_FAILED, STORAGE_FULL, STORAGE_LOCKED)
     stalled = state in always or (state != IDLE and snapshot.waited_ms >= STALLED_MS)
     return ProgressVerdict(state=state, message=message, stalled=stalled)
 
@@ -241,8 +243,9 @@ def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     view = snapshot.view
     if snapshot.failure is not None:
         return NODE_FAILED, f"this node cannot go on until it is started again: {snapshot.failure}"
-    if snapshot.storage_full:
-        return STORAGE_FULL, "the data folder of this node is full; free space or enlarge the volume"
+    if snapshot.storage_full or snapshot.write_problem:
+        state = STORAGE_FULL if snapshot.storage_full else STORAGE_LOCKED
+        return state, f"this node writes no blocks: {snapshot.write_problem or 'its data folder is full'}"
     if snapshot.behind is not None:
         return CATCHING_UP, f"this node is not at the head ({snapshot.behind}); ask another one"
     if view is None:

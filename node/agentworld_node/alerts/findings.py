@@ -52,8 +52,9 @@ class FaultFinder:
         """
         found = []
         if self.ledger.full:
-            says = "the data folder is full, so this node writes no blocks; free space or enlarge the volume"
-            found.append(self._lasting(self.node_id, "disk_full", CRITICAL, says))
+            found.append(self._lasting(self.node_id, "disk_full", CRITICAL, self.ledger.write_problem))
+        elif self.ledger.write_problem:
+            found.append(self._lasting(self.node_id, "storage_locked", CRITICAL, self.ledger.write_problem))
         self.revocation_comparer.has_told = any(code.startswith(_COMPARISON) for _, code in told)
         at_risk = list(self._quorum_at_risk(told))
         if self.revocation_comparer.speaks_for_world():
@@ -65,7 +66,7 @@ class FaultFinder:
     def _about_world(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
         stalled = told.get((world_id, "world_stalled"))
-        if self.ledger.full:  # the others may go on without this node
+        if self.ledger.write_problem:  # the others may go on without this node
             yield from [] if stalled is None else [_as_before(stalled)]
         elif verdict.stalled:
             says = f"a block is due and none is committed: {verdict.message}"

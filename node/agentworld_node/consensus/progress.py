@@ -70,6 +70,7 @@ class Progress:
             waited_ms=self._waited_ms(),
             failure=self.failure(),
             storage_full=self.ledger.full,
+            write_problem=self.ledger.write_problem,
             abstention=self.abstention(),
             behind=self.sync.behind(),
             ahead=self.executor.ahead,

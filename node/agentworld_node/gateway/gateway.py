@@ -306,7 +306,8 @@ class GatewayRole:
         if self.stopping.is_set():
             # Behind one address there may be others, or this one again.
             return NotAvailable("the node is stopping", remedy="try another node", retry_after_ms=RETRY_AFTER_MS)
-        return Busy("the data folder is full", remedy="try another node") if self.ledger.full else None
+        cause, _, _ = self.ledger.write_problem.partition(";")  # the remedy is for the administrator
+        return Busy(cause, remedy="try another node") if cause else None
 
     def _latest(self, result: SubmitResult) -> SubmitResult:
         if isinstance(result, AgentWorldError) or isinstance(result.receipt, Receipt):

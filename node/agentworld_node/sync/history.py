@@ -284,8 +284,8 @@ class History:
         while self.ledger.first_height > (wanted := self._wanted()):
             began = asyncio.get_running_loop().time()
             try:
-                if self.ledger.full:
-                    raise Busy("the data folder is full")
+                if self.ledger.write_problem:
+                    raise Busy(self.ledger.write_problem)
                 await self._extend(wanted)
             except AgentWorldError as error:
                 if self.ledger.failure is not None:

@@ -163,6 +163,7 @@ class Parts:
         self.speaks, self.clock = True, 0.0
         self.ledger = SimpleNamespace(
             full=False,
+            write_problem="",
             evidence={},
             genesis=SimpleNamespace(world_id="aurora"),
             height=0,
@@ -237,7 +238,7 @@ def test_nothing_is_over_because_this_node_cannot_judge_it(parts: Parts) -> None
     parts.stalled = True
     parts.compare(v1="silent")
     parts.pass_time(1)
-    parts.ledger.full = True
+    parts.ledger.full, parts.ledger.write_problem = True, "the data folder is full"
     ends = [subject for *subject, is_end in parts.pass_time(900) if is_end]
     assert ends == [], "without a quorum nobody compares, and with a full disk this node may be behind"
 

@@ -1,0 +1,78 @@
+"""A node that cannot write names the cause: a full disk, its size limit, or a lock that another process holds."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sqlite3
+from pathlib import Path
+
+import pytest
+
+from agentworld_core.messages import PREVOTE, Round
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.storage.votes_file import VotesFile
+from agentworld_node.storage.world_file import WorldFile
+from tests.unit.core.consensus.bench import vote
+from tests.unit.node.maintenance.folders import long_chain
+from tests.unit.node.material import registrations
+from tests.unit.node.running import RunningNode, eventually
+from tests.unit.node.test_node import get
+
+
+@pytest.fixture(autouse=True)
+def short_lock_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    for store in (WorldFile, VotesFile):
+        monkeypatch.setattr(store, "patience_seconds", 0.01)
+
+
+@contextlib.contextmanager
+def locked(path: Path):
+    """Hold the write lock, as a database viewer does while it has an unsaved edit."""
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as viewer:
+        viewer.execute("BEGIN IMMEDIATE")
+        yield
+
+
+def alerts_of(node: RunningNode) -> dict[str, str]:
+    delivery = node.node.alerts.delivery
+    return {finding.code: finding.message for finding in delivery.find(delivery.settings.content.revocation)}
+
+
+@pytest.mark.parametrize("name", ["world.sqlite", "votes.sqlite"])
+async def test_a_lock_is_reported_as_a_lock(node: RunningNode, name: str) -> None:
+    agents, actions = registrations(1)
+    late, cause = agents[0].act("agent.move", {"to": [1, 1]}), f"another process has locked {name}"
+    async with node.client(patience=0) as client:
+        with locked(Path(node.node.config.data_folder, name)):
+            await client.submit(actions)
+            await eventually(node.node.not_ready)
+            status, metrics = await client.status(), (await get(node.url, "/metrics"))[1]
+            (refused,) = await client.submit([late])
+            alerts = alerts_of(node)
+            assert list(alerts) == ["storage_locked"]
+            assert (status["storage"]["state"], status["consensus"]["state"]) == ("locked", "StorageLocked")
+            messages = [(await get(node.url, "/readyz"))[1], status["consensus"]["message"], alerts["storage_locked"]]
+            assert [message for message in (*messages, refused["error"]["message"]) if cause not in message] == []
+            assert ("agentworld_storage_full 0" in metrics, "agentworld_storage_locked 1" in metrics) == (True, True)
+        await eventually(lambda: node.height == 1 and node.node.not_ready() is None)
+        assert (await client.submit([late], wait=True))[0]["status"] == "committed"
+
+
+async def test_a_write_to_the_other_file_does_not_end_the_report(tmp_path: Path) -> None:
+    chain = long_chain(2)
+    with contextlib.closing(Ledger.open(tmp_path, chain.genesis)) as ledger:
+        ledger.persistence.room_retry_seconds = 0.01
+        with locked(tmp_path / "world.sqlite"):
+            commit = asyncio.create_task(ledger.apply(chain.bundles[0]))
+            await eventually(lambda: ledger.write_problem)
+            await ledger.store_vote(vote("a", Round(0, 0), PREVOTE, None, height=2), None)
+            assert "world.sqlite" in ledger.write_problem
+        await commit
+        assert ledger.write_problem == ""
+
+
+async def test_the_size_limit_is_not_reported_as_a_small_volume(node: RunningNode) -> None:
+    node.node.ledger.limit_blobs(1)
+    messages = [node.node.not_ready(), alerts_of(node)["disk_full"], node.node.progress.verdict().message]
+    assert [message for message in messages if "maxBlobBytes" not in message or "volume" in message] == []
