@@ -37,6 +37,7 @@ tests:
       - {series: 'agentworld_head_height{namespace="a",agentworld_dev_world="w",pod="w-3"}', values: 5x30 99x70}
       - {series: 'agentworld_network_height{namespace="a",agentworld_dev_world="w",pod="w-3"}', values: 99x100}
       - {series: 'agentworld_storage_full{namespace="a",agentworld_dev_world="w",pod="w-1"}', values: 1x30 0x70}
+      - {series: 'agentworld_storage_locked{namespace="a",agentworld_dev_world="w",pod="w-2"}', values: 1x30 0x70}
       - {series: 'agentworld_state_bytes{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 80x100}
       - {series: 'agentworld_state_limit_bytes{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 100x30 200x70}
       - {series: 'agentworld_revoked_keys{namespace="a",agentworld_dev_world="w",pod="w-0"}', values: 3x100}
@@ -59,6 +60,7 @@ tests:
           - {labels: '{alertname="WorldDegraded", world="a/w", reason="QuorumLost"}', value: 1}
           - {labels: '{alertname="NodeBehind", agentworld_dev_world="w", pod="w-3"}', value: 1}
           - {labels: '{alertname="NodeStorageFull", agentworld_dev_world="w", pod="w-1"}', value: 1}
+          - {labels: '{alertname="NodeStorageLocked", agentworld_dev_world="w", pod="w-2"}', value: 1}
           - {labels: '{alertname="WorldStateNearlyFull", agentworld_dev_world="w"}', value: 1}
           - {labels: '{alertname="RevocationUnconfirmed", agentworld_dev_world="w", pod="w-1"}', value: 1}
           - {labels: '{alertname="ActionsExpire", agentworld_dev_world="w", pod="g"}', value: 1}

@@ -52,6 +52,16 @@ groups:
             Enlarge storage.size in the World or Validator, or free space on the volume. Nothing is lost. With
             storage.maxSize a volume grows before it is full.
 
+      - alert: NodeStorageLocked
+        expr: agentworld_storage_locked == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Another process has locked a database of {{ $labels.namespace }}/{{ $labels.pod }}, so the node has stopped working.
+          description: >-
+            The node's log names the file. Close the program that is writing to it, and the node continues. Nothing is
+            lost.
+
       - alert: WorldStateNearlyFull
         expr: >-
           max by (namespace, agentworld_dev_world) (agentworld_state_bytes / (agentworld_state_limit_bytes > 0)) >= 0.8
