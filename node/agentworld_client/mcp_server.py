@@ -30,6 +30,7 @@ from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreac
 from agentworld_client.living import Player, Watch, quoted
 from agentworld_client.mcp_tokens import current_token
 from agentworld_client.records import Record, is_record
+from agentworld_client.rule_failures import RuleFailed
 from agentworld_client.system_errors import reason_of
 from agentworld_client.tool_schemas import PortableSchema, portable_tool_names
 from agentworld_core.errors import AgentWorldError, InvalidField, Paused
@@ -174,6 +175,7 @@ class WorldServer(Server[Any]):
         self._listed: dict[str, tuple[object, Any]] = {}  # by agent: the tools that it knows, and its session
         self._queued = {name: set[asyncio.Task[None]]() for name in watch.players}  # actions held by a pause
         self._joining = joining
+        self._rule_failure: RuleFailed | None = None
         self.url: str | None = None
         """The address for clients, if ``serving`` was given a port."""
         self.following = asyncio.create_task(self._follow())
@@ -223,6 +225,8 @@ class WorldServer(Server[Any]):
                 log.warning("stopping while the world is paused: queued actions and seals are not sent")
         finally:
             await _cancel(flushing, *self._tasks)
+        if self._rule_failure is not None:
+            raise self._rule_failure
 
     async def _flush(self) -> None:
         await self._joined()
@@ -283,7 +287,11 @@ class WorldServer(Server[Any]):
                 entry |= await self._do(self._watch.players[name], params.name, arguments) | {"error": False}
         except (AgentWorldError, TimeoutError) as error:
             entry["answer"] = _explain(error)
-            is_error = isinstance(error, _OUTAGES) or not self._refusals_as_results
+            is_error = isinstance(error, (*_OUTAGES, RuleFailed)) or not self._refusals_as_results
+            if isinstance(error, RuleFailed) and self._rule_failure is None:
+                # Only the model sees the error of a tool, and it would continue. So close() raises it for the program.
+                log.warning("a rule of the strict world has failed: %s", error)
+                self._rule_failure = error
         finally:  # a call that its client gives up has no answer
             if entry["answer"] and self._listed.get(name, (self._tools,))[0] is not self._tools:
                 entry["answer"] += "\nThe rules have changed: list the tools again."

@@ -12,11 +12,13 @@ from functools import partial
 
 import pytest
 from gymnasium import spaces
+from mcp import Client
 
 from agentworld.experiments import batch_run
 from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
+from agentworld_client.mcp_server import serving
 
 POND = """from agentworld import emit, every_beat, on, on_event, remove, rows, start
 
@@ -234,3 +236,15 @@ def test_pettingzoo_reports_failures(pond, strict):
     env.reset(seed=1)
     with pytest.raises(RuleFailed) if strict else pytest.warns(RuleFailedWarning):
         env.step({"ada": 0})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("strict", [False, True])
+async def test_a_failure_behind_an_mcp_server_reaches_the_program(pond, strict):
+    """The model gets the error as the result of its tool, and would just continue."""
+    world = World([pond], native=True, strict=strict)
+    with pytest.raises(RuleFailed) if strict else pytest.warns(RuleFailedWarning):
+        async with world.connect(agent="ada") as ada, serving([ada]) as server, Client(server) as client:
+            result = await client.call_tool("pond_divide")
+    assert result.is_error
+    assert "ZeroDivisionError" in result.content[0].text
