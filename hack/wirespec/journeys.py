@@ -98,7 +98,9 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
 """The ways of each message, but for the requests between nodes."""
 
 
-DIGEST, NOTHING, DRAFT, TIME = WORDS = "digest of the asker's set", "nothing", "the genesis as a draft", "the time"
+DIGEST, NOTHING, DRAFT, TIME = "digest of the asker's set", "nothing", "the genesis as a draft", "the time"
+GENESIS_HASH = "the genesis hash of the sender"
+WORDS = (DIGEST, NOTHING, DRAFT, TIME, GENESIS_HASH)
 
 REQUESTS = {
     "get_blocks": ("get_blocks", "blocks"),
@@ -119,6 +121,7 @@ REQUESTS = {
     "get_time": (NOTHING, TIME),
     "lease_changed": (NOTHING, NOTHING),
     "founding": (NOTHING, DRAFT),
+    "compare_genesis": (GENESIS_HASH, GENESIS_HASH),
 }
 """Question and answer of each protocol of requests between nodes: messages, or one of the words above."""
 

@@ -21,7 +21,7 @@ def describe_mismatch(statuses: Collection[NodeStatus], *, is_party: bool) -> st
     own = listing(sorted({status.genesis_hash for status in statuses}))
     cause = f"validators with different genesis hashes refuse each other: {own} here, but {others}"
     if not is_party:
-        return f"{cause}. Check that no second world has the same ID and keys. Do not delete any data"
+        return f"{cause}. Check that no second world has the same ID and keys"
     # A peer's hash is only its own claim. So we never tell a party with blocks to give its genesis up.
     if any(status.head.height for status in statuses):
         return (

@@ -21,8 +21,8 @@ ROOT = Path(__file__).parents[2]
 CORE_MAY_IMPORT = frozenset({
     "__future__", "abc", "agentworld_core", "agentworld_native", "ast", "base64", "binascii", "bisect", "blake3",
     "cbor2", "collections", "contextlib", "copy", "cryptography", "dataclasses", "enum", "fractions", "functools",
-    "hashlib", "heapq", "hmac", "itertools", "json", "keyword", "math", "nacl", "operator", "re", "string", "struct",
-    "types", "typing", "typing_extensions", "unicodedata", "zlib",
+    "hashlib", "heapq", "hmac", "ipaddress", "itertools", "json", "keyword", "math", "nacl", "operator", "re",
+    "string", "struct", "types", "typing", "typing_extensions", "unicodedata", "zlib",
 })  # fmt: skip
 
 # Written as an expression that does not match itself.

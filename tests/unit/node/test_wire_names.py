@@ -33,7 +33,7 @@ from agentworld_node.lease import handover
 from agentworld_node.network import lookup
 from agentworld_node.network.port import PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
-from agentworld_node.sync import blocks, clocks, content, history, joining
+from agentworld_node.sync import blocks, clocks, content, genesis_check, history, joining
 from agentworld_node.sync.signed_set import SharedEvidence
 
 
@@ -57,6 +57,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         lookup.GET_VALUES,
         lookup.PUT_VALUE,
         board.FOUNDING,
+        genesis_check.COMPARE_GENESIS,
         recovery.GET_VOTES,
         clocks.GET_TIME,
     ]
@@ -79,6 +80,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         "/aw/rr/1.0.0/get_values",
         "/aw/rr/1.0.0/put_value",
         "/aw/rr/1.0.0/founding",
+        "/aw/rr/1.0.0/compare_genesis",
         "/aw/rr/1.0.0/get_votes",
         "/aw/rr/1.0.0/get_time",
     ]
