@@ -347,7 +347,7 @@ class _Workshop:
             if (module_id, table) not in self._reported_tables:
                 self._reported_tables.add((module_id, table))
                 message = f"{module_id} no longer uses the table {table}, which still has {count} rows"
-                remedy = "if you renamed it, move the rows in a beat rule"
+                remedy = "if you renamed it, move the rows with a @migration"
                 document = {"module_id": module_id, "unused_table": table, "rows": count}
                 _say(self._output, document, Text(f"{message}; {remedy}", "yellow"))
 
