@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import datetime
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +16,7 @@ from yarl import URL
 
 from agentworld_node.api import limits
 from agentworld_node.api.limits import Readers, while_serving
-from agentworld_node.local.invitations import _secured
+from agentworld_node.local.share_certificate import server_context
 from tests.unit.node.running import PATIENCE, eventually
 
 
@@ -71,7 +72,7 @@ def test_a_connection_that_is_gone_is_forgotten(
     run: Callable[..., None], has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "LOOK_SECONDS", 0.01)
-    context = _secured(tmp_path / "share.pem", "127.0.0.1")[0] if has_tls else None
+    context = server_context(tmp_path, "127.0.0.1", datetime.datetime.now(datetime.UTC))[0] if has_tls else None
 
     async def watch_one_go() -> None:
         app, watched = web.Application(), Readers()
