@@ -17,7 +17,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from agentworld_client.system_errors import raise_open_files
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
-from agentworld_node.local import invitations
+from agentworld_node.local import interfaces
 from agentworld_node.local.door import GUESTS, Door
 from agentworld_node.storage.files import File
 from tests.prerequisites import needs_linux
@@ -41,10 +41,19 @@ def test_open_files_are_raised_to_a_number_where_the_system_names_no_limit(monke
     assert taken == [(10_240, unlimited)]
 
 
-def test_sharing_asks_for_an_address_without_a_table_of_routes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(invitations, "Path", lambda _name: tmp_path / "missing")
+def test_sharing_asks_for_an_address_on_another_system(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(NotAvailable, match="share --at ADDRESS"):
-        invitations.own_address()
+        interfaces.default_address()
+
+
+@needs_linux("its list of interfaces")
+def test_sharing_finds_the_interfaces_without_a_table_of_routes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expected = set(interfaces.list_interfaces())
+    monkeypatch.setattr(interfaces, "Path", lambda _name: tmp_path / "missing")
+    assert set(interfaces.list_interfaces()) == expected
 
 
 @pytest.mark.real_time
