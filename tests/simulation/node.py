@@ -522,7 +522,7 @@ class SimNode:
 
     def handle_report(self, source: str, report: VoteReport) -> None:
         if report.height <= self.chain.height + 1:
-            verify_report(report, self.name, [scheduled.directory for scheduled in self.chain.state.directories])
+            verify_report(report, self.name, self.chain.directory_at)
             self.step(VoteReportReceived(peer_id=f"peer-{source}", report=report))
 
     def handle_proposal(self, body: ProposalBody) -> None:

@@ -7,6 +7,7 @@ has synced it to disk.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from agentworld_core.consensus.certificates import vote_in
@@ -148,16 +149,20 @@ class ConsensusEngine:
         """The state of the vote recovery; DONE for a node that needs none."""
         return RecoveryState.DONE if self.recovery is None else self.recovery.state
 
-    def vote_report(self, validator_id: str, head: CommitCertificate | None) -> VoteReport | None:
+    def vote_report(
+        self, validator_id: str, head: CommitCertificate | None, early_votes: Sequence[Vote] = ()
+    ) -> VoteReport | None:
         """Return the validator's messages that this node holds; None before the first HeightStarted.
 
         ``head`` is the certificate of the last block. After a restart, only this shows that a record is outdated.
+        ``early_votes`` are verified votes that the caller holds back until the next height.
         """
         voting = self._voting
         if voting is None:
             return None
         votes = [*self._decided.votes_of(validator_id), *voting.book.votes_of(validator_id)]
         votes += self._next.votes_of(validator_id)
+        votes += [vote for vote in early_votes if vote.validator_id == validator_id]
         if head is not None:
             votes += [vote_in(head, item) for item in head.votes if item.validator_id == validator_id]
         proposals = self._offers.proposals_of(validator_id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
 from typing import Annotated
 
 from agentworld_core.codec import U64, Id, items_up_to, message
@@ -34,20 +34,21 @@ class VoteReport:
     proposals: Annotated[tuple[Proposal, ...], items_up_to(MAX_REPORTED_PROPOSALS)]  #: of undecided heights
 
 
-def verify_report(report: VoteReport, validator_id: str, directories: Iterable[Directory]) -> None:
-    """Raise a typed error unless the validator signed every message of the report with a key of that message's epoch.
+def verify_report(report: VoteReport, validator_id: str, directory_at: Callable[[int], Directory]) -> None:
+    """Raise a typed error unless the validator signed every reported message with a key that is valid at its height.
 
-    Without this check, any peer could keep a validator from voting by reporting votes that it never signed.
+    Without this check, any peer could keep a validator from voting by reporting votes that it never signed, or
+    that were signed later with a retired key. ``directory_at`` must raise a typed error for a height that is too far
+    ahead to have votes.
     """
-    by_epoch = {directory.epoch: directory for directory in directories}
     messages: tuple[Vote | Proposal, ...] = (*report.votes, *report.proposals)
     for signed in messages:
         signer_id = signed.validator_id if isinstance(signed, Vote) else signed.proposer_id
-        directory = by_epoch.get(signed.directory_epoch)
-        member = None if directory is None else find_member(directory, validator_id)
+        directory = directory_at(signed.height)
+        member = find_member(directory, validator_id)
         key = None if member is None else next((key for key in member.keys if key.key_id == signed.key_id), None)
-        if directory is None or key is None or signer_id != validator_id:
-            raise Unauthorized(f"is not a key of {validator_id} in its epoch", field="key_id", value=signed.key_id)
+        if signed.directory_epoch != directory.epoch or key is None or signer_id != validator_id:
+            raise Unauthorized(f"is not a key of {validator_id} at this height", field="key_id", value=signed.key_id)
         if signed.world_id != directory.world_id:
             raise WrongWorld("is another world", field="world_id", value=signed.world_id)
         verify(signed, key.public_key)

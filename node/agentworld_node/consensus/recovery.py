@@ -20,6 +20,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_core.ids import protocol
 from agentworld_core.membership.directory import find_member
+from agentworld_core.messages import Directory, Vote
 from agentworld_node.async_tools import Spawner
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.waiver import has_waiver, remove_waiver
@@ -51,6 +52,7 @@ class VoteReportExchange:
     data_folder: Path
     put_event: Callable[[Event], None]
     has_unread_messages: Callable[[str], bool]
+    early_votes: Callable[[], list[Vote]]
 
     def __post_init__(self) -> None:
         self._spawner = Spawner()
@@ -100,7 +102,8 @@ class VoteReportExchange:
 
     async def _serve(self, peer_id: str, payload: bytes) -> bytes:
         question = question_of(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=QUESTION_BYTES)
-        report = self.engine.vote_report(question.validator_id, self.ledger.certificate(self.ledger.height))
+        head = self.ledger.certificate(self.ledger.height)
+        report = self.engine.vote_report(question.validator_id, head, self.early_votes())
         # The peer's last votes before its crash may still wait in the inbox, and the report would omit them.
         # Other nodes than validators answer anyway, because they are asked only once.
         has_backlog = not self.revocations_synced.is_set() or self.has_unread_messages(peer_id)
@@ -175,9 +178,14 @@ class VoteReportExchange:
         self.sync.notice(peer_id, report.height - 1)
         if not await self.ledger.wait_height(report.height - 1, seconds=CATCH_UP_SECONDS):
             return None
-        verify_report(report, own_id, [scheduled.directory for scheduled in self.ledger.chain.directories])
+        verify_report(report, own_id, self._directory_at)
         revoked = frozenset(self.ledger.revocations.key_ids)
         return VoteReportReceived(peer_id=peer_id, report=report, revoked_key_ids=revoked)
+
+    def _directory_at(self, height: int) -> Directory:
+        """Return the directory that verifies votes of this height. Raise NotFound if nodes keep no such votes."""
+        chain = self.ledger.chain
+        return chain.directory_at(chain.horizon if height == chain.next_height + 1 else height)
 
     def _is_pending(self, peer_id: str) -> bool:
         return peer_id not in self._answered and (peer_id not in self._skipped or self._is_member(peer_id))

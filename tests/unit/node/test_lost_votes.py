@@ -11,12 +11,16 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from agentworld_core.codec import decode
+from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts, WorkPending
+from agentworld_core.consensus.height import draft_vote
+from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import protocol, topic
-from agentworld_core.messages import Vote
+from agentworld_core.messages import PREVOTE, Round, Vote
+from agentworld_core.signing import sign
 from agentworld_node.cli.store import store_app
-from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
+from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
 QUICK = Timeouts(
@@ -176,3 +180,43 @@ async def test_it_rejoins_members_of_a_release_without_vote_reports(world: Memor
     await world.nodes["v2"].stop()
     await commit(world, "v0", "c")
     assert_nobody_is_accused(world)
+
+
+def nil_prevote(world: MemoryWorld, name: str, height: int) -> Vote:
+    directory = world.material.genesis.directory
+    drafted = draft_vote(
+        directory, validator_id=name, height=height, round_=Round(0, 0), phase=PREVOTE, block_hash=None
+    )
+    return sign(drafted, signer(name))
+
+
+async def test_a_report_contains_the_votes_that_wait_for_the_next_height(tmp_path: Path) -> None:
+    """A member that is one block behind counts such a vote later, and would then have evidence against its signer."""
+    async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
+        await wait_until_ready(world, "v0", "v1")
+        witness, network = world.nodes["v0"].node, world.nodes["v1"].network
+        vote = nil_prevote(world, "v1", height=2)
+        await network.publish(topic("aurora", "consensus.vote"), encode(vote))
+        await eventually(lambda: witness.validator._early, what="the vote waits for height 2")
+        question = encode(GetVotes("aurora", "v1"))
+        answer = await network.request(peer_id("v0"), protocol("get_votes"), question, timeout=60)
+        assert decode(VoteReport, answer).votes == (vote,)
+
+
+async def test_a_report_of_a_vote_in_the_far_future_is_refused(tmp_path: Path) -> None:
+    """The holder of a leaked key could otherwise make the validator abstain at all heights up to that vote."""
+    async with memory_world(Material(tmp_path, validators=("v0",), parameters=LEASELESS)) as world:
+        report = VoteReport(1, True, (nil_prevote(world, "v0", height=10**9),), ())
+
+        async def answer(_peer_id: str, _question: bytes) -> bytes:
+            return encode(report)
+
+        node, liar = world.nodes["v0"].node, world.network("liar")
+        liar.serve(protocol("get_votes"), answer)
+        await liar.start()
+        try:
+            await eventually(lambda: peer_id("liar") in node.network.connected(), what="the peer is connected")
+            with pytest.raises(AgentWorldError, match="height"):
+                await node.validator.vote_reports._fetch_report(peer_id("liar"))
+        finally:
+            await liar.stop()

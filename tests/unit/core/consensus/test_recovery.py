@@ -131,6 +131,12 @@ def test_a_forgotten_precommit_is_repeated_and_acts_as_a_lock() -> None:
     ids=["of another validator", "under another key", "changed", "of an unknown epoch"],
 )
 def test_a_report_of_votes_that_the_validator_never_signed_is_refused(wrong: Vote) -> None:
-    verify_report(VoteReport(1, True, (vote("a", R(1, 0), PREVOTE, None),), ()), "a", [FOUR])
+    verify_report(VoteReport(1, True, (vote("a", R(1, 0), PREVOTE, None),), ()), "a", lambda _height: FOUR)
     with pytest.raises(AgentWorldError):
-        verify_report(VoteReport(1, True, (wrong,), ()), "a", [FOUR])
+        verify_report(VoteReport(1, True, (wrong,), ()), "a", lambda _height: FOUR)
+
+
+def test_a_report_of_a_vote_under_an_epoch_that_had_ended_is_refused() -> None:
+    report = VoteReport(HEIGHT, True, (vote("a", R(1, 0), PREVOTE, None, height=HEIGHT),), ())
+    with pytest.raises(AgentWorldError, match="at this height"):
+        verify_report(report, "a", lambda _height: replace(FOUR, epoch=FOUR.epoch + 1))
