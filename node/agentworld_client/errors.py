@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from agentworld_client.startup import Startup
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope
@@ -194,7 +195,9 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
     return GatewayError(document, status=status)
 
 
-def refusal(url: str, body: bytes, status: int, headers: Mapping[str, str] = _NO_HEADERS) -> GatewayError:
+def refusal(
+    url: str, body: bytes, status: int, headers: Mapping[str, str] = _NO_HEADERS
+) -> GatewayError | GatewayUnreachable:
     """Returns the error that an answer holds."""
     try:
         document = json.loads(body)["error"]
@@ -202,7 +205,12 @@ def refusal(url: str, body: bytes, status: int, headers: Mapping[str, str] = _NO
             raise TypeError("an error is an object with a code")
     except (ValueError, KeyError, TypeError):
         return no_gateway(url, status, headers)
-    return GatewayError(document, status=status)
+    error = GatewayError(document, status=status)
+    # A node that is loading its data has not looked at the request. Callers must treat it like one that does not listen
+    # yet: otherwise a command would exit with "refused", and the operator would give up a transfer of the writer.
+    if status == 503 and Startup.from_error(error) is not None:
+        return GatewayUnreachable(error.message, reason=error.reason)
+    return error
 
 
 def _tls_remedy(url: str, error: Exception) -> str:

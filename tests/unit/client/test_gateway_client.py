@@ -15,6 +15,7 @@ from agentworld_client import submit as submit_module
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.startup import Startup
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, WrongWorld
@@ -48,6 +49,18 @@ class TestRetries:
         async with scripted(*answers) as gateway, GatewayClient(gateway.url) as client:
             assert await client.status() == {"status": "fine"}
         assert len(gateway.requests) == 4
+
+    @pytest.mark.parametrize("is_stalled", [False, True])
+    async def test_a_starting_node_counts_as_unreachable(self, is_stalled: bool) -> None:
+        """Version 0.1.0 refused connections while it started, so programs catch GatewayUnreachable for that."""
+        startup = Startup("copying blobs, 40%", is_stalled=is_stalled)
+        answers = [web.json_response({"error": startup.to_error().as_dict()}, status=503) for _ in range(2)]
+        async with scripted(*answers, OK) as gateway, GatewayClient(gateway.url, patience=0) as client:
+            with pytest.raises(GatewayUnreachable) as caught:
+                await client.status()
+            assert Startup.from_error(caught.value) == startup
+            client.patience = 60
+            assert await client.status() == {"status": "fine"}
 
     async def test_a_submission_that_is_tried_again_is_the_same(self) -> None:
         actions = [register("ada"), register("bob")]
