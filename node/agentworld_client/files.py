@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 from collections.abc import Iterator
@@ -40,7 +41,7 @@ def written_whole(path: Path, *, mode: int = 0o666, replace: bool = True, durabl
             yield file
             file.flush()
             if durable:
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         if replace:
             temporary.replace(path)
         else:
@@ -51,10 +52,26 @@ def written_whole(path: Path, *, mode: int = 0o666, replace: bool = True, durabl
         temporary.unlink(missing_ok=True)
 
 
+def sync_file(descriptor: int) -> None:
+    """Return when an open file or directory is on the disk. Raise OSError."""
+    import fcntl  # here, so that clients can import this module on Windows
+
+    # On macOS, fsync leaves the data in the cache of the disk, where a power cut loses it.
+    if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        try:
+            fcntl.fcntl(descriptor, full_sync)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # such as on a network share
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
 def sync_folder(folder: Path) -> None:
     """Returns when the names in a folder are on the disk, which syncing a file does not do; raises OSError."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -18,6 +18,7 @@ from blake3 import blake3
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.documents import document
 from agentworld_client.errors import ActionNotTaken
+from agentworld_client.files import sync_file
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.history import chain_at
 from agentworld_client.source import WorldSource
@@ -102,7 +103,7 @@ class Record:
         lines = self._lines
         if lines > self._sealed:
             data: Value = {"lines": lines, "hash": self._hash.hexdigest()}
-            await asyncio.to_thread(os.fsync, self._file.fileno())
+            await asyncio.to_thread(sync_file, self._file.fileno())
             try:
                 await self._me.act(OBJECT_UPDATE if self._sealed else OBJECT_CREATE, object_id=self._object, data=data)
                 self._sealed = lines

@@ -1,6 +1,7 @@
 """What unit tests of several packages share."""
 
 import asyncio
+import fcntl
 import os
 import socket
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ def no_waiting_for_the_disk() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in ("fsync", "fdatasync"):
             patch.setattr(os, name, lambda _descriptor: None, raising=False)
+        patch.delattr(fcntl, "F_FULLFSYNC", raising=False)
         yield
 
 

@@ -13,7 +13,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.files import sync_folder
+from agentworld_client.files import sync_file, sync_folder
 from agentworld_node.storage.errors import FolderLocked, StorageFailed
 
 
@@ -37,7 +37,7 @@ class File:
 
     def sync(self) -> None:
         """Returns when contents and length are on the disk."""
-        getattr(os, "fdatasync", os.fsync)(self._descriptor)
+        getattr(os, "fdatasync", sync_file)(self._descriptor)
 
     def close(self) -> None:
         """Gives it back; closing twice is allowed."""
@@ -158,7 +158,7 @@ def sync_tree(folder: Path) -> None:
         for path in (*(os.path.join(place, name) for name in names), place):
             descriptor = os.open(path, os.O_RDONLY)
             try:
-                os.fsync(descriptor)
+                sync_file(descriptor)
             finally:
                 os.close(descriptor)
 

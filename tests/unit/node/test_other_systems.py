@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import fcntl
 import os
 import resource
 import runpy
@@ -14,12 +16,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
+from agentworld_client.files import write_whole
 from agentworld_client.system_errors import raise_open_files
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.local import interfaces
 from agentworld_node.local.door import GUESTS, Door
-from agentworld_node.storage.files import File
+from agentworld_node.storage.files import File, sync_tree
 from tests.prerequisites import needs_linux
 from tests.unit.node.running import eventually
 
@@ -31,6 +34,42 @@ def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.
     with (tmp_path / "file").open("wb") as file:
         File(file.fileno()).sync()
         assert synced == [file.fileno()]
+
+
+@pytest.fixture
+def macos_syncs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Give Python the calls of macOS, and return the list in which they are recorded."""
+    calls: list[str] = []
+    monkeypatch.delattr(os, "fdatasync", raising=False)
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", lambda _descriptor, command: calls.append(f"fcntl {command}"))
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: calls.append("fsync"))
+    monkeypatch.setattr(os, "sync", lambda: None)
+    return calls
+
+
+def test_macos_flushes_the_cache_of_the_disk(tmp_path: Path, macos_syncs: list[str]) -> None:
+    write_whole(tmp_path / "key", b"secret")  # the file and its directory
+    with (tmp_path / "key").open("ab") as file:
+        File(file.fileno()).sync()
+    sync_tree(tmp_path)  # both again
+    assert macos_syncs == ["fcntl 51"] * 5
+
+
+def test_macos_falls_back_to_fsync_only_where_the_flush_is_unsupported(
+    tmp_path: Path, macos_syncs: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    codes = [errno.ENOTSUP, errno.EIO]
+
+    def fail(_descriptor: int, _command: int) -> None:
+        raise OSError(codes.pop(0), "the flush failed")
+
+    monkeypatch.setattr(fcntl, "fcntl", fail)
+    with (tmp_path / "file").open("wb") as file:
+        File(file.fileno()).sync()
+        with pytest.raises(OSError, match="the flush failed"):
+            File(file.fileno()).sync()
+    assert macos_syncs == ["fsync"]
 
 
 def test_open_files_are_raised_to_a_number_where_the_system_names_no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
