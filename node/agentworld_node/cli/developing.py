@@ -63,7 +63,7 @@ from agentworld_node.cli.output import Output, console, print_error, print_json
 from agentworld_node.cli.repeats import Repeats
 from agentworld_node.cli.script_hints import example_of, start_of
 from agentworld_node.cli.sharing import Share, invite
-from agentworld_node.cli.worlds import clear_world, log_to, small_world
+from agentworld_node.cli.worlds import clear_world, log_to, migration_notices, small_world
 from agentworld_node.local.home import WorldFolder, last_port
 from agentworld_node.local.manifests import Reading
 from agentworld_node.local.processes import is_free
@@ -217,6 +217,8 @@ async def _own_world(
     raise_open_files()
     port = None if is_free(last_port(folder, name) or GATEWAY_PORT) else 0
     supervisor = Supervisor(folder, port=port)
+    for notice in migration_notices(folder):
+        _say(output, {"notice": notice}, notice)
     says = f"starting the world {name}; it runs until Ctrl-C, and what happens in it is kept in {folder}"
     _say(output, {"world": name, "data": str(folder)}, says)
     running = asyncio.create_task(

@@ -132,7 +132,7 @@ def up(
         return _preview(choice, port)
     if share and not filename and port is None and is_running(choice.folder):
         return asyncio.run(invite(choice.folder))
-    _print_applied((), _migration_notices(choice.folder))
+    _print_applied((), migration_notices(choice.folder))
     if not detach:
         asyncio.run(_supervise(choice, port, output, share=share))
         return None
@@ -158,7 +158,7 @@ async def _started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[Wo
     return state, [*choice.reading.notices, *applied.notices]
 
 
-def _migration_notices(folder: Path) -> list[str]:
+def migration_notices(folder: Path) -> list[str]:
     """Return a notice for each node whose data directory the next start will migrate."""
     return [migration_notice(data) for data in sorted(folder.glob("nodes/*/data")) if is_former(data)]
 
@@ -170,7 +170,7 @@ def _preview(choice: Choice, port: int | None) -> Answer:
     applied = Supervisor(choice.folder, port=port).preview(reading.given, config_maps=reading.config_maps)
     what = "would go on with the world" if local_world(choice.folder) else "would make a new world"
     then = f"{what} in {choice.folder} (dry run)"
-    notices = [*reading.notices, *applied.notices, *_migration_notices(choice.folder)]
+    notices = [*reading.notices, *applied.notices, *migration_notices(choice.folder)]
     return _applied(applied.outcomes, notices, dry_run=True, then=then)
 
 

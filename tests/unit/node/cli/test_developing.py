@@ -15,6 +15,7 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governor import Governor, manifest_for
 from agentworld_client.submit import Agent
+from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_node.cli import developing
@@ -26,6 +27,7 @@ from agentworld_node.node import Node
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material
 from tests.unit.node.cli.test_governance import COUNTER, MANIFEST, done, here, node
 from tests.unit.node.material import agent, signer
+from tests.unit.node.storage.former_folders import unpack
 
 __all__ = ["ada", "background", "here", "material", "node"]  # fixtures
 
@@ -35,6 +37,29 @@ __all__ = ["ada", "background", "here", "material", "node"]  # fixtures
 )
 def test_versions_grow_by_themselves(version: str, after: str) -> None:
     assert next_version(version) == after
+
+
+async def test_a_migration_is_announced_before_the_world_starts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def refuse_to_start(*_arguments: object, **_options: object) -> None:
+        raise NotAvailable("not in this test")
+
+    monkeypatch.setattr(developing.Supervisor, "run", refuse_to_start)
+    monkeypatch.setattr(developing, "log_to", lambda _path: None)
+    monkeypatch.setattr(developing, "raise_open_files", lambda: None)
+    monkeypatch.setattr(developing, "is_free", lambda _port: False)
+    folder = tmp_path / "world"
+    developing.WorldFolder(folder).prepare()
+    data = folder / "nodes" / "rules-0" / "data"
+    data.parent.mkdir(parents=True)
+    unpack(tmp_path / "legacy")["whole"].rename(data)
+    with pytest.raises(NotAvailable, match="not in this test"):
+        async with developing._own_world(folder, [tmp_path / "rules.py"], [], Output.json):
+            pass
+    documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    (notice,) = [document["notice"] for document in documents if "notice" in document]
+    assert notice.startswith(f"{data} will be migrated to data format 2. This cannot be undone")
 
 
 def test_rules_are_for_their_own_world_or_the_one_that_all_commands_mean(
