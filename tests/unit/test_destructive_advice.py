@@ -79,6 +79,10 @@ CASES = {
         "core/world/modules/test_capacity.py",
         "test_governance_raises_the_limit_of_a_full_world_with_new_helpers",
     ),
+    "delete the link if its data is lost": (
+        "node/ledger/test_long_start.py",
+        "test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything",
+    ),
     "agentworld reset": (
         "node/cli/test_own_worlds.py",
         "test_a_project_does_not_delete_the_world_of_another_one",
@@ -96,6 +100,7 @@ HARMLESS = (
     "leave --fresh out",
     "the world was reset while it started",
     "delete %s %s/%s",  # log of the operator
+    "cannot delete %s: %s",  # log of a migration, about a file whose content it has copied
     "Kubernetes would delete them again",
     "docs/kubernetes.md says how to delete the former one",
     "--force-reinstall",
