@@ -15,7 +15,7 @@ from agentworld_core.errors import NotAvailable
 _SIOCGIFFLAGS, _SIOCGIFADDR = 0x8913, 0x8915
 _IFF_LOOPBACK, _IFF_POINTOPOINT, _IFF_RUNNING = 0x8, 0x10, 0x40
 _VPN_NAME = re.compile(r"tun|tap|wg|tailscale|zt|ppp|ipsec")
-_BRIDGE_NAME = re.compile(r"docker|br-|virbr|veth|cni|podman|lx[cd]br|incusbr|vmnet|vboxnet|flannel|cilium")
+_BRIDGE_NAME = re.compile(r"docker|br-[0-9a-f]{12}|virbr|veth|cni|podman|lx[cd]br|incusbr|vmnet|vboxnet|flannel|cilium")
 
 
 @dataclass(frozen=True, kw_only=True)

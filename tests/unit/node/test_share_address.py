@@ -34,6 +34,14 @@ def test_the_local_network_comes_before_a_vpn_and_a_bridge_for_containers(defaul
     assert best_first([DOCKER, VPN, WIRED, WIFI], default_routes) == expected
 
 
+def test_a_bridge_of_the_local_network_is_not_taken_for_one_of_docker() -> None:
+    local, compose = (
+        Interface(name="br-lan", address="192.168.1.7"),
+        Interface(name="br-0123456789ab", address="172.18.0.1"),
+    )
+    assert best_first([compose, VPN, local], []) == [local, VPN, compose]
+
+
 def test_a_machine_without_a_network_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo"), (2, "no-such")])
     with pytest.raises(NotAvailable, match="--at ADDRESS"):
