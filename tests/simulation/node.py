@@ -230,15 +230,15 @@ class SimNode:
     def vote_record(self) -> VoteRecord:
         """Return the extent of the votes on disk, as ``VotesFile.record`` does."""
         heights: list[int] = []
-        is_complete, recovered_at = False, 0
+        marked_complete, recovered_at = None, 0
         for record in self.disk.records:
             match record:
                 case PersistVote(vote=signed) | ProposalBody(proposal=signed):
                     heights.append(signed.height)
-                    is_complete = True
                 case MarkVoteRecord():
-                    is_complete = record.is_complete
-                    recovered_at = record.height if is_complete else recovered_at
+                    marked_complete = record.is_complete
+                    recovered_at = record.height if marked_complete else recovered_at
+        is_complete = bool(heights) if marked_complete is None else marked_complete
         first, last = min(heights, default=0), max(heights, default=0)
         return VoteRecord(is_complete=is_complete, first_height=first, last_height=last, recovered_at=recovered_at)
 

@@ -45,7 +45,16 @@ from agentworld_core.consensus.status import HeightView, view_of
 from agentworld_core.consensus.vote_reports import MAX_REPORTED_PROPOSALS, MAX_REPORTED_VOTES, VoteReport
 from agentworld_core.consensus.votes import LateVoteChecker
 from agentworld_core.membership.directory import f_plus_1_weight
-from agentworld_core.messages import MAX_MEMBERS, PRECOMMIT, PREVOTE, CommitCertificate, Directory, Round, Vote
+from agentworld_core.messages import (
+    MAX_MEMBERS,
+    PRECOMMIT,
+    PREVOTE,
+    CommitCertificate,
+    Directory,
+    Proposal,
+    Round,
+    Vote,
+)
 
 
 class ConsensusEngine:
@@ -63,6 +72,7 @@ class ConsensusEngine:
             check_owner(durable, settings.validator_id)
             self.recovery = None if record is None else VoteRecovery(settings.validator_id, record, durable)
         self._marked_complete = record is None or record.is_complete
+        self._has_marked = False
         self.settings = settings
         self._proposers = Proposers(leaseless=settings.leaseless)
         self._timers = Timers()
@@ -150,22 +160,23 @@ class ConsensusEngine:
         return RecoveryState.DONE if self.recovery is None else self.recovery.state
 
     def vote_report(
-        self, validator_id: str, head: CommitCertificate | None, early_votes: Sequence[Vote] = ()
+        self, validator_id: str, head: CommitCertificate | None, early: Sequence[Vote | Proposal] = ()
     ) -> VoteReport | None:
         """Return the validator's messages that this node holds; None before the first HeightStarted.
 
         ``head`` is the certificate of the last block. After a restart, only this shows that a record is outdated.
-        ``early_votes`` are verified votes that the caller holds back until the next height.
+        ``early`` are verified messages that the caller holds back until the next height.
         """
         voting = self._voting
         if voting is None:
             return None
         votes = [*self._decided.votes_of(validator_id), *voting.book.votes_of(validator_id)]
         votes += self._next.votes_of(validator_id)
-        votes += [vote for vote in early_votes if vote.validator_id == validator_id]
+        votes += [item for item in early if isinstance(item, Vote) and item.validator_id == validator_id]
         if head is not None:
             votes += [vote_in(head, item) for item in head.votes if item.validator_id == validator_id]
         proposals = self._offers.proposals_of(validator_id)
+        proposals += [item for item in early if isinstance(item, Proposal) and item.proposer_id == validator_id]
         return VoteReport(
             height=voting.height,
             has_voted_before=self.recovery is None or self.recovery.has_voted_before(voting.height),
@@ -256,9 +267,11 @@ class ConsensusEngine:
         voting.may_sign = recovery.state in (RecoveryState.REPLAYING, RecoveryState.DONE)
         for heard in recovery.forgotten_at(voting.height):
             voting.recall(heard)
-        if recovery.is_complete == self._marked_complete:
+        # An empty record is incomplete without a marker, but only until the replay stores its first vote.
+        needs_marker = recovery.state is RecoveryState.REPLAYING and not self._has_marked
+        if recovery.is_complete == self._marked_complete and not needs_marker:
             return []
-        self._marked_complete = recovery.is_complete
+        self._marked_complete, self._has_marked = recovery.is_complete, True
         return [MarkVoteRecord(recovery.is_complete, voting.height)]
 
     def _dispatch(self, voting: HeightVoting, event: Event) -> list[Effect]:

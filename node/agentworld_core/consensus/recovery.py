@@ -49,6 +49,9 @@ class VoteRecovery:
         last_stored = max(map(place_of, stored), default=_before(record.last_height + 1))
         # A validator signs in the order of places, so the record is missing exactly the messages after this one.
         self._last_place = max(last_stored, _before(record.recovered_at))
+        # The exception is a height whose replay was interrupted: it has repeated reported votes without storing them.
+        self._replayed_height = None if record.is_complete else last_stored[0]
+        self._stored_places = set(map(place_of, stored))
         self._reports: dict[str, VoteReportReceived] = {}
         self._forgotten: dict[Place, VoteReceived | Proposal] = {}
         self.is_complete = record.is_complete
@@ -68,6 +71,8 @@ class VoteRecovery:
         """Record a message that this process has signed and stored, so that it never counts as forgotten."""
         self._first_height = self._first_height or signed.height
         self._last_place = max(self._last_place, place_of(signed))
+        if signed.height == self._replayed_height:
+            self._stored_places.add(place_of(signed))
 
     def note_report(self, event: VoteReportReceived) -> None:
         """Record a peer's verified answer."""
@@ -80,7 +85,8 @@ class VoteRecovery:
     def note_heard(self, heard: VoteReceived | Proposal) -> bool:
         """Record an own message that another node has sent. Return whether the record is missing it."""
         place = place_of(heard.vote if isinstance(heard, VoteReceived) else heard)
-        if place <= self._last_place:
+        is_gap = place[0] == self._replayed_height and place not in self._stored_places
+        if place <= self._last_place and not is_gap:
             return False
         self.is_complete = False
         if len(self._forgotten) < MAX_FORGOTTEN:

@@ -20,7 +20,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_core.ids import protocol
 from agentworld_core.membership.directory import find_member
-from agentworld_core.messages import Directory, Vote
+from agentworld_core.messages import Directory, Proposal, Vote
 from agentworld_node.async_tools import Spawner
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.waiver import has_waiver, remove_waiver
@@ -52,7 +52,7 @@ class VoteReportExchange:
     data_folder: Path
     put_event: Callable[[Event], None]
     has_unread_messages: Callable[[str], bool]
-    early_votes: Callable[[], list[Vote]]
+    early_messages: Callable[[], list[Vote | Proposal]]
 
     def __post_init__(self) -> None:
         self._spawner = Spawner()
@@ -103,7 +103,7 @@ class VoteReportExchange:
     async def _serve(self, peer_id: str, payload: bytes) -> bytes:
         question = question_of(GetVotes, payload, world_id=self.ledger.genesis.world_id, limit=QUESTION_BYTES)
         head = self.ledger.certificate(self.ledger.height)
-        report = self.engine.vote_report(question.validator_id, head, self.early_votes())
+        report = self.engine.vote_report(question.validator_id, head, self.early_messages())
         # The peer's last votes before its crash may still wait in the inbox, and the report would omit them.
         # Other nodes than validators answer anyway, because they are asked only once.
         has_backlog = not self.revocations_synced.is_set() or self.has_unread_messages(peer_id)

@@ -128,6 +128,7 @@ class Ledger:
         """The greatest height that this node had voted on; without the blocks before it, it must not vote."""
         self._is_verified = is_verified
         self._applying = asyncio.Lock()
+        self._marking = asyncio.Lock()
         self._past = asyncio.Lock()  # held while blocks before the first one come, or the first ones go
         self._grown = asyncio.Event()
         self._listeners: list[Callable[[BlockBundle], None]] = []
@@ -679,9 +680,15 @@ class Ledger:
 
     async def mark_vote_record(self, *, is_complete: bool, height: int) -> None:
         """Store the outcome of the vote recovery for the next start."""
-        await self.persistence.write(lambda: self._votes.mark(is_complete=is_complete, height=height), is_small=True)
+        async with self._marking:
+            await self.persistence.write(
+                lambda: self._votes.mark(is_complete=is_complete, height=height), is_small=True
+            )
 
     async def _store_signed(self, signed: Signed) -> None:
+        # If a vote overtook the marker of an incomplete record, a crash between them would leave it looking complete.
+        async with self._marking:
+            pass
         await self.persistence.write(lambda: self._votes.put(signed), is_small=len(signed.message) <= SMALL_MESSAGE)
 
     async def store_revocation(self, statement: Revocation) -> None:

@@ -22,7 +22,7 @@ CREATE TABLE signed (number INTEGER PRIMARY KEY, height INTEGER NOT NULL, kind T
 """
 VOTE, PROPOSAL = "vote", "proposal"
 _COMPLETE, _INCOMPLETE = "complete", "incomplete"
-"""Kinds of the marker rows. They have height 0, so older releases ignore them and the next votes delete them."""
+"""Kinds of the marker rows. They have height 0, so older releases ignore them."""
 
 _LOG_HEADER, _FRAME_HEADER = 32, 24  # bytes in a log of SQLite
 _LITTLE_ENDIAN = 0x82
@@ -62,11 +62,17 @@ class VotesFile(SqliteFile):
         with self._transaction() as connection:
             connection.executemany("INSERT INTO signed (height, kind, message) VALUES (?, ?, ?)", signed)
             # Whoever votes on a height has committed the one before it.
-            connection.execute("DELETE FROM signed WHERE height < ?", (signed[-1].height - 1,))
+            # The votes that it signs during its recovery do not make the record complete, so that marker stays.
+            connection.execute(
+                "DELETE FROM signed WHERE height < ? AND kind != ?", (signed[-1].height - 1, _INCOMPLETE)
+            )
 
     def mark(self, *, is_complete: bool, height: int) -> None:
         """Store that the record is incomplete, or that it is complete from this height on."""
-        self.put(Signed(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big")))
+        marker = Signed(0, _COMPLETE if is_complete else _INCOMPLETE, height.to_bytes(8, "big"))
+        with self._transaction() as connection:
+            connection.execute("DELETE FROM signed WHERE kind = ?", (_INCOMPLETE,))
+            connection.execute("INSERT INTO signed (height, kind, message) VALUES (?, ?, ?)", marker)
 
     def above(self, height: int) -> list[Signed]:
         """Returns what was signed about greater heights, in order."""
@@ -80,12 +86,12 @@ class VotesFile(SqliteFile):
         return int(height)
 
     def record(self) -> VoteRecord:
-        """Return the extent of the record. It is incomplete if it is empty, or if its last row marks it so."""
+        """Return the extent of the record. It is incomplete if it is empty or marked so."""
         ((lowest,),) = self._rows("SELECT COALESCE(MIN(height), 0) FROM signed WHERE height > 0")
-        last_rows = self._rows("SELECT kind FROM signed ORDER BY number DESC LIMIT 1")
+        kinds = {kind for (kind,) in self._rows("SELECT DISTINCT kind FROM signed")}
         markers = self._rows("SELECT message FROM signed WHERE kind = ?", _COMPLETE)
         return VoteRecord(
-            is_complete=any(kind != _INCOMPLETE for (kind,) in last_rows),
+            is_complete=bool(kinds) and _INCOMPLETE not in kinds,
             first_height=int(lowest),
             last_height=self.highest,
             recovered_at=max((int.from_bytes(height, "big") for (height,) in markers), default=0),

@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import shutil
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,13 +14,19 @@ from typer.testing import CliRunner
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts, WorkPending
-from agentworld_core.consensus.height import draft_vote
+from agentworld_core.consensus.height import draft_proposal, draft_vote
 from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import protocol, topic
+from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import PREVOTE, Round, Vote
 from agentworld_core.signing import sign
 from agentworld_node.cli.store import store_app
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.storage.votes_file import VOTE, Signed, VotesFile
+from tests.unit.core.consensus.bench import make_block
+from tests.unit.core.consensus.bench import vote as bench_vote
+from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 
@@ -220,3 +227,51 @@ async def test_a_report_of_a_vote_in_the_far_future_is_refused(tmp_path: Path) -
                 await node.validator.vote_reports._fetch_report(peer_id("liar"))
         finally:
             await liar.stop()
+
+
+async def test_a_report_contains_the_proposal_that_waits_for_the_next_height(tmp_path: Path) -> None:
+    async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
+        await wait_until_ready(world, "v0", "v1")
+        witness, network = world.nodes["v0"].node, world.nodes["v1"].network
+        directory = world.material.genesis.directory
+        block, batch = make_block("v1", Round(0, 0), height=2, directory=directory)
+        made = sign(block, signer("v1")), batch
+        body = draft_proposal(
+            directory, made, block_hash=block_hash_of(made[0]), round_=Round(0, 0), since=None, proposer_id="v1"
+        )
+        body = dataclasses.replace(body, proposal=sign(body.proposal, signer("v1")))
+        await network.publish(topic("aurora", "consensus.proposal"), encode(body))
+        await eventually(lambda: witness.validator._early, what="the proposal waits for height 2")
+        question = encode(GetVotes("aurora", "v1"))
+        answer = await network.request(peer_id("v0"), protocol("get_votes"), question, timeout=60)
+        assert decode(VoteReport, answer).proposals == (body.proposal,)
+
+
+def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path: Path) -> None:
+    with VotesFile(tmp_path / "votes.sqlite") as votes:
+        votes.mark(is_complete=False, height=5)
+        votes.put(Signed(5, VOTE, b"signed during the replay"))
+        assert not votes.record().is_complete
+        votes.mark(is_complete=True, height=6)
+        assert votes.record().is_complete
+        votes.put(Signed(6, VOTE, b"signed after the recovery"))
+        assert votes.record().is_complete
+
+
+async def test_a_vote_is_not_stored_before_an_earlier_marker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    writes, disk_is_ready = [], asyncio.Event()
+
+    async def write(work, **_) -> None:
+        writes.append(work)
+        await disk_is_ready.wait()
+
+    chain = Chain()
+    with closing(Ledger.open(tmp_path, chain.genesis)) as ledger:
+        monkeypatch.setattr(ledger.persistence, "write", write)
+        marking = asyncio.create_task(ledger.mark_vote_record(is_complete=False, height=1))
+        storing = asyncio.create_task(ledger.store_vote(bench_vote("a", Round(0, 0), PREVOTE, None), None))
+        await asyncio.sleep(0)
+        started = len(writes)
+        disk_is_ready.set()
+        await asyncio.gather(marking, storing)
+    assert (started, len(writes)) == (1, 2)

@@ -11,13 +11,15 @@ from agentworld_core.consensus.events import (
     BroadcastVote,
     DurableVotes,
     LeaseObserved,
+    MarkVoteRecord,
     MissingReportsWaived,
     PeersAsked,
+    PersistVote,
     VoteRecord,
     VoteReportReceived,
     WorkPending,
 )
-from agentworld_core.consensus.recovery import RecoveryState
+from agentworld_core.consensus.recovery import RecoveryState, VoteRecovery
 from agentworld_core.consensus.vote_reports import VoteReport, verify_report
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Proposal, Vote
@@ -140,3 +142,23 @@ def test_a_report_of_a_vote_under_an_epoch_that_had_ended_is_refused() -> None:
     report = VoteReport(HEIGHT, True, (vote("a", R(1, 0), PREVOTE, None, height=HEIGHT),), ())
     with pytest.raises(AgentWorldError, match="at this height"):
         verify_report(report, "a", lambda _height: replace(FOUR, epoch=FOUR.epoch + 1))
+
+
+def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay() -> None:
+    bench = start(EMPTY)
+    answer(bench, "bcd", vote("a", R(1, 0), PRECOMMIT, None, height=HEIGHT))
+    bench.propose(proposal("b", R(1, 0), height=HEIGHT))
+    bench.fire("standby")
+    first, second, *_ = (effect for effect in bench.effects if isinstance(effect, MarkVoteRecord | PersistVote))
+    assert (first, type(second)) == (MarkVoteRecord(is_complete=False, height=HEIGHT), PersistVote)
+    bench.start_height(HEIGHT + 1)
+    assert only(bench.effects, MarkVoteRecord) == [first, MarkVoteRecord(is_complete=True, height=HEIGHT + 1)]
+
+
+def test_a_second_start_recalls_the_votes_that_a_replay_has_repeated_but_not_stored() -> None:
+    repeated = vote("a", R(1, 0), PRECOMMIT, "e" * 64, height=HEIGHT)
+    stored = vote("a", R(2, 0), PREVOTE, None, height=HEIGHT)
+    record = VoteRecord(is_complete=False, first_height=HEIGHT, last_height=HEIGHT)
+    recovery = VoteRecovery("a", record, DurableVotes(votes=(stored,)))
+    recovery.note_report(VoteReportReceived(peer_id="peer-b", report=VoteReport(HEIGHT, True, (repeated, stored), ())))
+    assert [heard.vote for heard in recovery.forgotten_at(HEIGHT)] == [repeated]
