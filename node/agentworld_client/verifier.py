@@ -36,6 +36,7 @@ from agentworld_core.ledger.validate import check_links, replay_bundle
 from agentworld_core.messages import (
     ActionBatch,
     BlockBundle,
+    CommitCertificate,
     Genesis,
     JournalSegmentRef,
     Receipt,
@@ -163,6 +164,14 @@ class Verifier:
     def observe(self, observer: Observer) -> None:
         """Hands each block that is replayed from now on, with its execution, to the observer."""
         self._observer = observer
+
+    def resume(self, chain: ChainState, *, actions: int, certificate: CommitCertificate) -> None:
+        """Continue after the blocks that an earlier verifier has replayed. They are not checked again.
+
+        ``actions`` is the number of their actions, and ``certificate`` belongs to the last block.
+        """
+        self.chain, self._stored, self._actions = chain, chain.height, actions
+        self._signers = tuple(vote.validator_id for vote in certificate.votes)
 
     async def verify(
         self,

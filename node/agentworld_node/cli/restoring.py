@@ -90,7 +90,7 @@ async def restore(
     """Make a world again from its bucket: every block is checked and executed from the genesis on.
 
     `agentworld up` then goes on with it, at the block where the bucket ends. The old world must not run any more: both
-    would sign with the same keys, and make two histories.
+    would sign with the same keys, and make two histories. If the command is interrupted, run it again: it resumes.
     """
     async with lost_world(bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash) as lost:
         if manifests:

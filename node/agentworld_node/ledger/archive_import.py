@@ -1,28 +1,33 @@
 """Import of a world into a new data folder, from an archive or a bucket, verified and replayed first.
 
-The work is done in a hidden folder beside the target, which is made durable as a whole and renamed in the end. What an
-import that is killed leaves is only that hidden folder, and the next import into the same place starts over.
+The work is done in a separate folder, which is made durable as a whole and renamed in the end. A killed import leaves
+only that folder. The import of an archive then starts over, and that of a bucket resumes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from agentworld_client.archive import ArchiveSource
 from agentworld_client.source import WorldSource
 from agentworld_client.verifier import VerificationReport, Verifier
-from agentworld_core.errors import InvalidField
-from agentworld_core.ledger.block import Execution
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
+from agentworld_core.ledger.block import Execution, block_hash_of
 from agentworld_core.membership.audit import APPLIED, RESTORE
 from agentworld_core.messages import BlockBundle, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.storage.errors import FolderLocked, typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, UnsyncedFiles, make_folders, sync_tree, take_lock
+from agentworld_node.storage.files import LOCAL_FILES, ResumableFiles, UnsyncedFiles, make_folders, sync_tree, take_lock
+from agentworld_node.storage.world_file import WORLD
+
+log = logging.getLogger(__name__)
 
 
 async def import_archive(
@@ -35,85 +40,102 @@ async def import_archive(
 ) -> VerificationReport:
     """Returns what was proved of the archive, once the folder holds all of it and a node can start from it.
 
-    Raises ArchiveDamaged when the archive is wrong, and what ``import_world`` raises; then there is no folder.
+    Raises ArchiveDamaged when the archive is wrong, FolderLocked while another import into the folder runs, and the
+    errors of ``import_world``; then there is no folder.
     """
-    _places(folder)  # before anything is read
+    target = _check_target(folder)  # before anything is read
+    temporary = target.with_name(f".{target.name}.import")
     with ArchiveSource(archive) as source:
-
-        async def verify(verifier: Verifier) -> None:
-            await verifier.verify(source, progress=progress)
+        _clear(temporary)
+        try:
+            genesis = await source.genesis()
+            verifier = Verifier(genesis, replay=True, trusted_genesis=trusted_genesis, sandbox=sandbox)
+            with closing(Ledger.open(temporary, genesis, sandbox=sandbox, files=UnsyncedFiles())) as ledger:
+                await _replay(source, verifier, ledger, up_to=None, progress=progress)
             source.check_rest(verifier.chain)
-
-        about = f"the archive {archive.name}"
-        return await _import(source, folder, verify, about, trusted_genesis=trusted_genesis, sandbox=sandbox)
+            return await _finish(temporary, target, verifier.report(), origin=f"the archive {archive.name}")
+        except FolderLocked:
+            raise  # it belongs to another import
+        except BaseException:
+            shutil.rmtree(temporary, ignore_errors=True)
+            raise
 
 
 async def import_world(
     source: WorldSource,
     folder: Path,
     *,
+    work_folder: Path,
     about: str,
-    up_to: int | None = None,
+    up_to: int,
     trusted_genesis: str | None = None,
     sandbox: Sandbox | None = None,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> VerificationReport:
-    """Does the same with the blocks of any source up to a height, which is called ``about`` in the audit log.
+    """Import the blocks of a source up to a height. ``about`` names the source in the audit log.
 
-    Raises InvalidField when the folder is not empty, FolderLocked while another import into it runs, VerificationFailed
-    when the source is wrong, StorageFull when there is no room; then there is no folder.
+    The caller must have ``work_folder`` to itself. It stays after a kill, Ctrl-C or an outage of the source, and the
+    next call resumes from it. Raises InvalidField when ``folder`` is not empty, VerificationFailed when the source is
+    wrong, and StorageFull when there is no room.
     """
-
-    async def verify(verifier: Verifier) -> None:
-        await verifier.verify(source, up_to=up_to, progress=progress)
-
-    return await _import(source, folder, verify, about, trusted_genesis=trusted_genesis, sandbox=sandbox)
-
-
-async def _import(
-    source: WorldSource,
-    folder: Path,
-    verify: Callable[[Verifier], Awaitable[None]],
-    origin: str,
-    *,
-    trusted_genesis: str | None,
-    sandbox: Sandbox | None,
-) -> VerificationReport:
-    target, temporary = _places(folder)
-    _clear(temporary)
-    try:
-        report = await _fill(await source.genesis(), temporary, verify, trusted_genesis, sandbox)
-        audit = AuditLog(temporary, node_id="", genesis_hash=report.genesis_hash)
-        about: dict[str, str | int] = {"epoch": report.epoch, "height": report.height, "block_hash": report.block_hash}
-        audit.add(RESTORE, about, APPLIED, reason=f"from {origin}", asked_by="import")
-        audit.close()
-        with typed_errors("putting the folder in place", folder):
-            await asyncio.to_thread(sync_tree, temporary)
-            # What was made meanwhile is refused by the system: only an empty folder can be replaced.
-            LOCAL_FILES.rename(temporary, target)
-            try:
-                LOCAL_FILES.sync_folder(target.parent)
-            except OSError:
-                # Whether a crash would leave it is not known, so it must not look as if it were in place.
-                LOCAL_FILES.rename(target, temporary)
-                raise
-    except FolderLocked:
-        raise  # it belongs to another import
-    except BaseException:
-        shutil.rmtree(temporary, ignore_errors=True)
-        raise
-    return report
-
-
-async def _fill(
-    genesis: Genesis,
-    folder: Path,
-    verify: Callable[[Verifier], Awaitable[None]],
-    trusted_genesis: str | None,
-    sandbox: Sandbox | None,
-) -> VerificationReport:
+    target = _check_target(folder)
+    genesis = await source.genesis()
     verifier = Verifier(genesis, replay=True, trusted_genesis=trusted_genesis, sandbox=sandbox)
-    ledger = Ledger.open(folder, genesis, sandbox=sandbox, files=UnsyncedFiles())
+    try:
+        with ExitStack() as opened:
+            ledger = _reopen(work_folder, genesis, sandbox)
+            if ledger is not None:
+                opened.callback(ledger.close)
+            if ledger is None or not await _is_prefix(ledger, source, up_to=up_to):
+                opened.close()
+                _clear(work_folder)
+                ledger = Ledger.open(work_folder, genesis, sandbox=sandbox, files=ResumableFiles())
+                opened.callback(ledger.close)
+            if (certificate := ledger.certificate(ledger.height)) is not None:
+                verifier.resume(ledger.chain, actions=ledger.count_actions(), certificate=certificate)
+            await _replay(source, verifier, ledger, up_to=up_to, progress=progress)
+        with typed_errors("creating the folder of the node", target.parent):
+            make_folders(LOCAL_FILES, target.parent)
+        return await _finish(work_folder, target, verifier.report(), origin=about)
+    except NotAvailable:
+        raise
+    except Exception:
+        # After a failed write, the disk may have lost pages that its cache still shows. Such a folder must not be used.
+        shutil.rmtree(work_folder, ignore_errors=True)
+        raise
+
+
+def _reopen(folder: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger | None:
+    """Return the ledger of an interrupted import, or None if there is no intact one.
+
+    Opening it checks the latest snapshot against its block, and executes the later blocks again.
+    """
+    if not folder.exists():
+        return None
+    try:
+        ledger = Ledger.open(folder, genesis, sandbox=sandbox, files=ResumableFiles())
+    except AgentWorldError as error:
+        log.warning("cannot resume the interrupted restore, so it starts at the genesis: %s", error)
+        return None
+    # A damaged world file has been rebuilt from its readable parts, and may have gaps.
+    if ledger.first_height != 1 or any(folder.glob(f"{WORLD}.damaged-*")):
+        ledger.close()
+        return None
+    return ledger
+
+
+async def _is_prefix(ledger: Ledger, source: WorldSource, *, up_to: int) -> bool:
+    """Return whether the ledger holds the start of the wanted history; one genesis can have several."""
+    if not 0 < ledger.height <= up_to:
+        return False
+    # The hash of a block covers all earlier blocks.
+    return block_hash_of((await source.block(ledger.height)).block) == ledger.chain.block_hash
+
+
+async def _replay(
+    source: WorldSource, verifier: Verifier, ledger: Ledger, *, up_to: int | None, progress: Callable[[int, int], None]
+) -> None:
+    """Verify and execute the blocks of the source, and store them in the ledger."""
     ledger.persistence.waits_for_room = False
 
     async def take(bundle: BlockBundle, execution: Execution) -> None:
@@ -123,25 +145,39 @@ async def _fill(
         if ledger.failure is not None:
             raise ledger.failure
 
-    try:
-        verifier.observe(take)
-        await verify(verifier)
-        await ledger.settle()
-    finally:
-        ledger.close()
-    return verifier.report()
+    verifier.observe(take)
+    await verifier.verify(source, up_to=up_to, progress=progress)
+    await ledger.settle()
 
 
-def _places(folder: Path) -> tuple[Path, Path]:
-    """Returns the target and the folder to work in; raises InvalidField unless the target is new or empty."""
-    target = folder.absolute()
+async def _finish(temporary: Path, target: Path, report: VerificationReport, *, origin: str) -> VerificationReport:
+    """Record the import in the audit log, make the folder durable, and move it to the target."""
+    audit = AuditLog(temporary, node_id="", genesis_hash=report.genesis_hash)
+    about: dict[str, str | int] = {"epoch": report.epoch, "height": report.height, "block_hash": report.block_hash}
+    audit.add(RESTORE, about, APPLIED, reason=f"from {origin}", asked_by="import")
+    audit.close()
+    with typed_errors("putting the folder in place", target):
+        await asyncio.to_thread(sync_tree, temporary)
+        # What was made meanwhile is refused by the system: only an empty folder can be replaced.
+        LOCAL_FILES.rename(temporary, target)
+        try:
+            LOCAL_FILES.sync_folder(target.parent)
+        except OSError:
+            # Whether a crash would leave it is not known, so it must not look as if it were in place.
+            LOCAL_FILES.rename(target, temporary)
+            raise
+    return report
+
+
+def _check_target(folder: Path) -> Path:
+    """Return the absolute path of the target; raise InvalidField unless it is new or empty."""
     try:
         used = folder.exists() and (not folder.is_dir() or any(folder.iterdir()))
     except OSError as error:
         raise InvalidField(f"cannot be read: {error.strerror}", field="data", value=folder) from error
     if used:
         raise InvalidField("is not an empty folder", field="data", value=folder, remedy="give one that is new or empty")
-    return target, target.with_name(f".{target.name}.import")
+    return folder.absolute()
 
 
 def _clear(temporary: Path) -> None:

@@ -326,6 +326,10 @@ class Ledger:
         newest = self.height - self.height % interval
         return filter(None, map(self.block, range(newest, self.first_height - 1, -interval)))
 
+    def count_actions(self) -> int:
+        """Return the number of actions in the blocks that this node has."""
+        return self._action_counts.between(self.first_height, self.height + 1)[0]
+
     def height_of(self, block_hash: str) -> int | None:
         """Returns the height of a committed block, None when there is no such block."""
         entry = row_of(self._world, block_hash)

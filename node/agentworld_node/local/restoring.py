@@ -36,6 +36,9 @@ from agentworld_node.local.manifests import Reading, parse_documents
 from agentworld_node.local.new_folder import new_folder
 from agentworld_node.storage.errors import typed_errors
 
+_REPLAYED = "replayed"
+"""The folder with the blocks that have been replayed so far. Everything else is quick to create again."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
@@ -129,7 +132,7 @@ async def restore_world(
     ``keys`` is a folder with keys that a person has kept. With ``new_keys`` the validators get others where theirs
     are lost, which governance has to sign before the world starts. Whatever goes wrong, there is no folder then.
     """
-    with new_folder(folder) as temporary:
+    with new_folder(folder, keep=_REPLAYED) as temporary:
         home = WorldFolder(temporary)
         if keys is not None:
             with typed_errors("copying the keys", keys):
@@ -156,6 +159,7 @@ async def restore_world(
         return await import_world(
             source,
             home.node_folder(first.node_id) / "data",
+            work_folder=temporary / _REPLAYED,
             about="the bucket",
             up_to=found.copy.height,
             trusted_genesis=trusted_genesis,

@@ -147,6 +147,16 @@ class UnsyncedFiles(FileSystem):
         """Leaves it to ``sync_tree``."""
 
 
+class ResumableFiles(FileSystem):
+    """The file system for a bulk job that resumes after a crash.
+
+    SQLite syncs only at checkpoints. A power failure can then lose the latest transactions, but unlike with
+    ``UnsyncedFiles``, it leaves the earlier ones intact.
+    """
+
+    synchronous = "NORMAL"
+
+
 LOCAL_FILES = FileSystem()
 
 

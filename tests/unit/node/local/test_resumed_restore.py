@@ -1,0 +1,110 @@
+"""An interrupted restore continues with the blocks that it has replayed, if they belong to the same history."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from agentworld_client.errors import VerificationFailed
+from agentworld_client.verifier import Verifier
+from agentworld_core.errors import NotAvailable
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.local import restoring
+from agentworld_node.local.manifests import parse_documents
+from agentworld_node.storage.world_file import WORLD
+from tests.unit.client.chain_source import ChainSource, a_chain
+from tests.unit.core.ledger.chains import Chain
+from tests.unit.core.manifests.samples import manifest
+from tests.unit.core.world.agents import register
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def chain() -> Chain:
+    return a_chain()
+
+
+@pytest.fixture(autouse=True)
+def without_keys_and_global_sync(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restoring, "check_voters", lambda *_: None)
+    monkeypatch.setattr(restoring, "missing_voters", lambda *_: [])
+    monkeypatch.setattr("os.sync", lambda: None)
+
+
+def names_in(folder: Path, pattern: str = "*") -> list[str]:
+    return sorted(path.name for path in folder.glob(pattern))
+
+
+async def restore(chain: Chain, folder: Path, *, height: int | None = None, at_height=lambda _height: None):
+    """Restore a chain, and return the report and the heights that were replayed."""
+    replayed = set()
+
+    def progress(done: int, _goal: int) -> None:
+        replayed.add(done)
+        at_height(done)
+
+    copy = SimpleNamespace(
+        keys=lambda _: None, directory=chain.genesis.directory, revocations=(), height=height or len(chain.bundles)
+    )
+    plan = restoring.Plan(copy=copy, reading=parse_documents([("test", manifest("World", "aurora", {}))]))
+    options = {"keys": None, "new_keys": False, "secrets": {}, "trusted_genesis": None, "sandbox": None}
+    report = await restoring.restore_world(ChainSource(chain), plan, folder, progress=progress, **options)
+    return report, sorted(replayed)
+
+
+async def interrupt(chain: Chain, folder: Path, height: int, error: BaseException) -> None:
+    def fail(done: int) -> None:
+        if done == height:
+            raise error
+
+    with pytest.raises(type(error)):
+        await restore(chain, folder, at_height=fail)
+    assert folder.name not in names_in(folder.parent)
+
+
+async def test_a_killed_restore_resumes_and_gives_the_same_world(chain: Chain, tmp_path: Path) -> None:
+    def copy_open_files(height: int) -> None:
+        if height == 5:
+            shutil.copytree(tmp_path / ".whole.new", tmp_path / ".killed.new")
+
+    expected, _ = await restore(chain, tmp_path / "whole", at_height=copy_open_files)
+    report, replayed = await restore(chain, tmp_path / "killed")
+    assert replayed == [6, 7, 8]
+    assert report.as_dict() == {**expected.as_dict(), "stored_blocks": 5, "fetched_blocks": 3}
+    (data,) = (tmp_path / "killed").glob("nodes/*/data")
+    with closing(Ledger.open(data, chain.genesis)) as ledger:
+        assert (ledger.chain, [ledger.bundle(height) for height in range(1, 9)]) == (chain.state, chain.bundles)
+    assert names_in(tmp_path) == ["killed", "whole"]
+
+
+@pytest.mark.parametrize(("error", "height"), [(asyncio.CancelledError(), 8), (NotAvailable("no answer"), 4)])
+async def test_ctrl_c_and_an_outage_keep_the_blocks_but_no_keys(chain, tmp_path, error, height) -> None:
+    await interrupt(chain, tmp_path / "aurora", height, error)
+    assert names_in(tmp_path / ".aurora.new") == ["lock", "replayed"]
+    report, replayed = await restore(chain, tmp_path / "aurora")
+    assert replayed == list(range(height + 1, 9))
+    whole = await Verifier(chain.genesis).verify(ChainSource(chain))
+    assert (report.state_root, report.actions, report.signers) == (whole.state_root, whole.actions, whole.signers)
+
+
+@pytest.mark.parametrize("change", ["other history", "lower height", "damaged file"])
+async def test_blocks_that_do_not_fit_are_discarded(chain: Chain, tmp_path: Path, change: str) -> None:
+    await interrupt(chain, tmp_path / "aurora", 8, asyncio.CancelledError())
+    wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
+    height = 4 if change == "lower height" else 8
+    if change == "damaged file":
+        (tmp_path / ".aurora.new" / "replayed" / WORLD).write_bytes(b"x" * 8192)
+    report, replayed = await restore(wanted, tmp_path / "aurora", height=height)
+    assert (replayed, report.state_root) == (list(range(1, height + 1)), wanted.bundles[height - 1].block.state_root)
+    assert names_in(tmp_path, "**/*.damaged-*") == []
+
+
+async def test_a_failed_verification_leaves_nothing(chain: Chain, tmp_path: Path) -> None:
+    await interrupt(chain, tmp_path / "aurora", 4, VerificationFailed("wrong block", height=5, place="blocks"))
+    assert names_in(tmp_path) == []
