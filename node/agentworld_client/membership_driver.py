@@ -100,6 +100,8 @@ class Observation:
     members_known_at: int = 0
     kept_key_ids: Collection[str] = ()
     """Keys that the home still has of validators whose manifests are gone: these members are its own to remove."""
+    unknown_key_ids: Collection[str] = ()
+    """The entries of ``spec.revoked`` that matched no key when nodes last answered, if the home has stored them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -211,10 +213,20 @@ class _Driver:
         )
         if current is not None:
             return await self._step(current, found, before, signed, acting=acting)
+        found = replace(found, revocations=RevocationPlan(unknown=self._still_unknown(before)))
         if acting and self._seen.genesis is not None:
             # Validators start with a key folder, before any of them can name a directory.
             return replace(found, active=await self._write_key_folders(found.active, ()))
         return found
+
+    def _still_unknown(self, before: MembershipPass) -> tuple[str, ...]:
+        """Return the entries of ``spec.revoked`` that matched no key when the directory was last known.
+
+        Without this, a mistyped id would count as a pending revocation whenever no node answers.
+        """
+        unknown = {*before.revocations.unknown, *self._seen.unknown_key_ids}.difference(self._key_ids())
+        listed = dict.fromkeys(entry.key_id for key in self._topology.keys for entry in key.spec.revoked)
+        return tuple(key_id for key_id in listed if key_id in unknown)
 
     async def _step(
         self, current: Directory, found: MembershipPass, before: MembershipPass, signed: Signed, *, acting: bool

@@ -309,10 +309,13 @@ class Controller:
 
     async def _reconcile_in_time(self, context: Context, key: WorldKey) -> Outcome:
         seconds = self._settings.reconcile_timeout_seconds
+        limit = asyncio.timeout(seconds)
         try:
-            async with asyncio.timeout(seconds):
+            async with limit:
                 return await reconcile_world(context, key.namespace, key.name)
         except TimeoutError:
+            if not limit.expired():
+                raise  # the timeout of one step, whose traceback the log must show
             remedy = "check the API server, its admission webhooks, and the World's nodes and bucket"
             raise ReconcileTimeout(f"the reconcile did not finish within {seconds:g} s", remedy=remedy) from None
 

@@ -87,6 +87,26 @@ async def test_a_revocation_that_a_paused_world_does_not_sign_has_not_converged(
     assert "spec.paused" in message(harness, "RevocationsConverged")
 
 
+@pytest.mark.parametrize("cause", ["hibernated", "unreachable"])
+async def test_a_mistyped_key_id_does_not_become_a_pending_revocation(cause: str) -> None:
+    harness = await running(1)
+    mistyped = {"keyId": "0" * 32}
+    harness.apply("MembershipKey", "aurora-0", revoked=[mistyped])
+    await harness.settle()
+    if cause == "hibernated":
+        harness.apply("World", "aurora", hibernated=True)
+        await harness.settle()
+    harness.nodes.unreachable = list(harness.nodes.nodes)
+    harness.context.membership.clear()  # as after a restart of the operator
+    await harness.once()
+    assert condition(harness, "RevocationsConverged")[0] != "False"
+    key_id = harness.status("MembershipKey", "aurora-0")["activeKeyId"]
+    harness.apply("MembershipKey", "aurora-0", revoked=[mistyped, {"keyId": key_id}])
+    await harness.once()
+    assert condition(harness, "RevocationsConverged") == ("False", "RevocationPending")
+    assert mistyped["keyId"] not in message(harness, "RevocationsConverged")
+
+
 async def test_a_wrong_clock_is_reported_once() -> None:
     harness = await running(4)
     ahead_ms = {"aurora-2": 600_000}

@@ -32,7 +32,7 @@ def key_status(
     before = {row.get("keyId"): row for row in status.get("keys") or []}
     active = held.by_id(facts.membership.active.get(key.name, ""))
     rows = [_row(facts, key, item, rotation, before.get(item.entry.key_id) or {}) for item in reversed(held.keys)]
-    unknown_ids = _unknown_key_ids(facts, key, status)
+    unknown_ids = _unknown_key_ids(facts, key)
     rotating, revocations = _rotating(facts, key, held, rotation), _revocations(facts, key, unknown_ids)
     wait = _pending_wait(facts, rotating, revocations)
     deadline_ms = _deadline_ms(facts, status) if wait is not None else None
@@ -200,10 +200,9 @@ def _describe_step(facts: WorldFacts, key: MembershipKey, step: Step) -> Conditi
     return false(kind)
 
 
-def _unknown_key_ids(facts: WorldFacts, key: MembershipKey, status: Mapping[str, Any]) -> list[str]:
+def _unknown_key_ids(facts: WorldFacts, key: MembershipKey) -> list[str]:
     """Return the entries of ``spec.revoked`` that match no key. While no node answers, the last result stands."""
-    has_plan = facts.membership.plan is not None
-    unknown_ids = facts.membership.revocations.unknown if has_plan else status.get("unknownKeyIds") or ()
+    unknown_ids = facts.membership.revocations.unknown
     wanted = [entry.key_id for entry in key.spec.revoked]
     return [key_id for key_id in wanted if key_id in unknown_ids and key_id not in facts.membership.statements]
 

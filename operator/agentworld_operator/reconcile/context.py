@@ -124,6 +124,8 @@ class Context:
     """The uids of pods whose nodes sign what they say."""
     startups: dict[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories at the last poll, by the uid of the pod."""
+    refreshed: set[str] = dataclasses.field(default_factory=set)
+    """The uids of the resources whose status the current reconcile has brought up to date."""
     happened: Counter[str] = dataclasses.field(default_factory=Counter)
     """How many events of Worlds there were, by reason."""
     turns: Turns = dataclasses.field(default_factory=Turns)
@@ -144,6 +146,7 @@ class Context:
             starting=set(),
             signing=set(),
             startups={},
+            refreshed=set(),
         )
 
     def forget_gone(self, snapshot: Snapshot) -> None:

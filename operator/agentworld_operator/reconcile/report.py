@@ -32,7 +32,7 @@ from agentworld_operator.reconcile.events import (
 )
 from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.reconcile.read import members_of
-from agentworld_operator.resources.objects import Object, annotation, name_of
+from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
 from agentworld_operator.resources.status import conditions_of, merge_patch, milliseconds_of, observed
 
 log = logging.getLogger(__name__)
@@ -48,9 +48,13 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
     """
     context, snapshot, raw, seen = here.context, here.snapshot, here.snapshot.raw_world, here.context.reported.seen
     told = world_status(facts, seen(raw))
-    records = [*world_events(seen(raw), told)]
+    world_changes = [*world_events(seen(raw), told)]
+    writes_world_last = _has_failed(raw)
+    records = [] if writes_world_last else [*world_changes]
     # Each with what is told about the resource itself; of the World that comes last, with all the others.
-    statuses: list[tuple[Object, Mapping[str, Any], Sequence[EventRecord]]] = [(raw, told, ())]
+    statuses: list[tuple[Object, Mapping[str, Any], Sequence[EventRecord]]] = []
+    if not writes_world_last:
+        statuses.append((raw, told, ()))
     epoch = facts.directory.epoch if facts.directory is not None else 0
     for node in facts.validators:
         if stored := snapshot.raw_validators.get(node.name):
@@ -66,10 +70,19 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
     for stored, status, changes in statuses:
         if (stored, status) not in waiting and await _write(context, stored, status, changes):
             records += changes
+        context.refreshed.add(uid_of(stored))
     for happened in records:
         await post(context, raw, happened)
     await _say_first(context, raw, told)
-    # Of those that wait, the one whose turn it is, if it is time.
+    await _write_paced(here, waiting)
+    if writes_world_last:
+        await _write(context, raw, told, world_changes)
+    return told
+
+
+async def _write_paced(here: Pass, waiting: Sequence[tuple[Object, Mapping[str, Any]]]) -> None:
+    """Write one of the statuses that only count more blocks, if it is time for one."""
+    context = here.context
     chosen = context.pace.next_of([stored for stored, _ in waiting], now_ms=here.now_ms)
     for stored, status in waiting:
         if stored is chosen:
@@ -77,7 +90,14 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
             context.pace.written(stored, now_ms=here.now_ms)
     if len(waiting) > (chosen is not None):
         here.due_ms.append(context.pace.due_ms(here.now_ms))
-    return told
+
+
+def _has_failed(world: Object) -> bool:
+    """Return whether a World reports ReconcileFailed. Its status must then be the last write of a reconcile.
+
+    If a later write kept failing, each retry would show the World as healthy, and then report the failure again.
+    """
+    return trouble_of(world.get("status") or {}) == reasons.RECONCILE_FAILED
 
 
 async def _read_referenced_key_id(here: Pass, key: MembershipKey) -> str:
@@ -115,8 +135,9 @@ def trouble_of(status: Mapping[str, Any]) -> str:
 
 async def report_invalid(context: Context, snapshot: Snapshot) -> None:
     """Says what is wrong with the manifests of a world; everything that runs is left as it is."""
-    resources = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
-    for raw in resources:
+    world, members = snapshot.raw_world, [*snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
+    writes_world_last = _has_failed(world)
+    for raw in [*members, world] if writes_world_last else [world, *members]:
         error = snapshot.invalid.get(f"{raw['kind']} {name_of(raw)}")
         if error is not None:
             message = "; ".join(str(violation) for violation in error.violations)
@@ -125,11 +146,15 @@ async def report_invalid(context: Context, snapshot: Snapshot) -> None:
         else:
             outdated = "the World has an invalid manifest, so changes are not applied; see its conditions"
             await _write(context, raw, _mark_outdated(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms()))
+            context.refreshed.add(uid_of(raw))
             continue
         status = invalid_status(raw, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
         events = world_events if raw["kind"] == "World" else key_events
+        if raw is world and writes_world_last:
+            await _say_first(context, raw, status)
         await _write(context, raw, status, [*events(context.reported.seen(raw), status)])
-        if raw["kind"] == "World":
+        context.refreshed.add(uid_of(raw))
+        if raw is world and not writes_world_last:
             await _say_first(context, raw, status)
 
 
@@ -145,8 +170,14 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
     await _write(context, world, status, [*world_events(world, status)])
     for kind in ("Validator", "MembershipKey"):
         for member in members_of(name, await context.kube.find(kind, namespace)):
+            if uid_of(member) in context.refreshed:
+                continue  # it is not outdated, and the next retry would only change it back
             status = _mark_outdated(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
-            await _write(context, member, status)
+            try:
+                await _write(context, member, status)
+            except KubernetesError as error:
+                # This may be the very write at which the reconcile fails. The other resources must still be marked.
+                log.warning("cannot mark the status of %s %s as outdated: %s", kind, name_of(member), error)
 
 
 def _mark_outdated(member: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:

@@ -100,6 +100,7 @@ async def has_news(context: Context, outcome: Outcome, *, blocks: bool = True) -
 
 async def reconcile_world(context: Context, namespace: str, name: str) -> Outcome:
     """Takes one world as far towards its manifests as it can be taken now."""
+    context.refreshed.clear()
     await delete_given_up(context, namespace)
     raw = await context.kube.get("World", namespace, name)
     if raw is None or is_deleting(raw):
@@ -239,6 +240,11 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
         now_ms=here.now_ms,
         members_known_at=height_to_have(first, statuses.values(), annotations),
         kept_key_ids=[key_id_in(secret, "active") for secret in here.applier.ours("Secret").values()],
+        unknown_key_ids=[
+            key_id
+            for key in here.snapshot.raw_keys.values()
+            for key_id in (key.get("status") or {}).get("unknownKeyIds") or ()
+        ],
     )
     membership = await drive_membership(home, seen, acting=acting, before=before)
     if membership.directory is not None:

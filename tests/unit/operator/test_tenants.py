@@ -237,3 +237,48 @@ async def test_a_refused_cleanup_of_a_deleted_world_does_not_block_its_neighbour
     harness.kube.forbidden = []
     await harness.once()
     assert "left-behind" not in harness.kube.names("Secret")
+
+
+@pytest.mark.parametrize("refused", ["Validator", "MembershipKey", "annotation"])
+async def test_a_failure_after_the_status_write_does_not_make_the_status_alternate(refused: str) -> None:
+    harness = await running(1)
+    operator, patch_status, patch = await leading_controller(harness), harness.kube.patch_status, harness.kube.patch
+    written = []
+
+    async def refuse_status(kind: str, *arguments: Any) -> Any:
+        if kind == refused:
+            raise KubernetesError("denied by a webhook", status=403)
+        written.append(kind)
+        return await patch_status(kind, *arguments)
+
+    async def refuse_annotation(kind: str, *arguments: Any, **options: Any) -> Any:
+        if (kind, refused) == ("World", "annotation"):
+            raise KubernetesError("denied by a webhook", status=403)
+        return await patch(kind, *arguments, **options)
+
+    async def fail(times: int) -> None:
+        for _ in range(times):
+            harness.now_ms += 4000
+            await operator.leadership.turn("default")
+            with pytest.raises(KubernetesError, match="denied by a webhook"):
+                await operator._reconcile(KEY)
+
+    harness.nodes.unreachable = ["aurora-0"]  # which changes all statuses and the annotation
+    harness.kube.patch_status, harness.kube.patch = refuse_status, refuse_annotation
+    await fail(17)
+    written.clear()
+    await fail(2)
+    assert (written, len(harness.events("ReconcileFailed"))) == ([], 1)
+    assert harness.condition("World", "aurora", "Degraded") == ("True", "ReconcileFailed")
+    harness.nodes.unreachable = []
+    harness.kube.patch_status, harness.kube.patch = patch_status, patch
+    await operator._reconcile(KEY)
+    assert harness.condition("World", "aurora", "Ready")[0] == "True"
+
+
+async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit() -> None:
+    harness = await running(1)
+    operator = await leading_controller(harness)
+    fail_requests(harness, {"default": TimeoutError("of one request")})
+    with pytest.raises(TimeoutError, match="of one request"):
+        await operator._reconcile(KEY)
