@@ -9,6 +9,7 @@ from typing import Any
 from agentworld.failures import Reporter, find_failures
 from agentworld_core.errors import AgentWorldError, InvalidField, WrongWorld
 from agentworld_core.ledger.assembly import assemble_block
+from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_state
 from agentworld_core.ledger.pacing import BlockSizer
 from agentworld_core.ledger.solo import certify_solo, solo_header
@@ -75,13 +76,17 @@ class MemoryChain:
         # The estimate lasts for one step only. Otherwise a world that was opened from an archive would split its next
         # step differently from the original.
         sizer, first_block = BlockSizer(), len(self.blocks)
-        receipts = self._next(actions, time_ms, sizer)
+        execution = self._next(actions, time_ms, sizer)
+        receipts, undelivered = execution.receipts, execution.undelivered
         while len(receipts) < len(actions):
-            receipts += self._next(actions[len(receipts) :], time_ms, sizer)
+            execution = self._next(actions[len(receipts) :], time_ms, sizer)
+            receipts += execution.receipts
+            undelivered += execution.undelivered
         failures = [
             failure for bundle, events, _ in self.blocks[first_block:] for failure in find_failures(bundle, events)
         ]
         self.reporter.report_failures(failures, receipts)
+        self.reporter.report_undelivered(undelivered)
         return receipts
 
     async def grown(self) -> None:
@@ -90,7 +95,7 @@ class MemoryChain:
         self._followers.append(follower)
         await follower
 
-    def _next(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> tuple[Receipt, ...]:
+    def _next(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> Execution:
         header = solo_header(self.state, self._signer, time_ms=time_ms)
         # No clock is passed, so the blocks of a world in a program never depend on the speed of the machine.
         assembly = assemble_block(self.state, actions[: self._fitting(actions)][: sizer.limit], header, self._signer)
@@ -104,7 +109,7 @@ class MemoryChain:
         for follower in followers:
             if not follower.done():
                 follower.set_result(None)
-        return execution.receipts
+        return execution
 
     def _fitting(self, actions: Sequence[ActionEnvelope]) -> int:
         """Returns how many of the actions one block may hold."""

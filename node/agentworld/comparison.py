@@ -68,8 +68,12 @@ class _Module:
         """True while none of its files has changed."""
         return all(file.is_file() and file.read_bytes() == known for file, known in self._contents.items())
 
-    def place_of(self, rule: Callable[..., Any], given: dict[str, Any]) -> int | None:
-        """Returns which of the functions for the kind the rule is, None where it is none of them."""
+    def place_of(self, rule: Callable[..., Any], given: dict[str, Any]) -> int | dict[str, int] | None:
+        """Return the value of ``rule`` in a call's context that selects this function, or None if there is none."""
+        if "rule" in given["ctx"]:  # a migration, which the caller selects by marking all others as finished
+            migrations = self._native.script.migrations
+            declared = [_code_of(one.function) for one in migrations.declared] if migrations else []
+            return given["ctx"]["rule"] if _code_of(rule) in declared else None
         listened = self._native.script.actions if "action" in given else self._native.script.events
         kind = given["action" if "action" in given else "event"]["kind"]
         codes = [_code_of(function) for _, function in listened.get(kind, [])]
@@ -81,7 +85,9 @@ class _Module:
         encoded = self._scripts.call(self._memory, encode_value(data), world).output
         noun, stage = (ACTION, POST_ACTION) if "action" in given else ("event", POST_EVENT)
         trigger = Trigger(noun=noun, id="", kinds=(), document={}, caused_by="")
-        parse_output(_RULES, encoded, stage=stage, trigger=trigger, rules=RULES)  # or raise what a world says
+        # This raises the error that a world would report.
+        may_carry = isinstance(given["ctx"]["rule"], dict)
+        parse_output(_RULES, encoded, stage=stage, trigger=trigger, rules=RULES, may_carry=may_carry)
         output: Any = decode_value(encoded)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 

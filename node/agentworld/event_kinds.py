@@ -8,7 +8,9 @@ from collections.abc import Collection
 from agentworld.chain import MemoryChain
 from agentworld_client.description import description_of
 from agentworld_core.world.events import EVENT_KINDS
+from agentworld_core.world.modules.apply import open_table
 from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.isolation import RULE_ENTRY
 from agentworld_core.world.modules.output import kinds_of
 
 
@@ -37,7 +39,12 @@ class EventKinds:
         if any(kind_matches(kind, name) for name in EVENT_KINDS):
             return None
         known = set(EVENT_KINDS)
-        for module in description_of(self._chain.state.tree)["modules"].values():
+        table = open_table(self._chain.state.tree)
+        descriptions = description_of(self._chain.state.tree)["modules"]
+        for manifest in table.modules if table else ():
+            module = descriptions[manifest.module_id]
+            if "rows" in module and RULE_ENTRY not in manifest.exports:
+                return None  # version 0.1.0 built it, and did not note whether its list of events is complete
             # A module can emit anything if it computes the names of its events, or if it has no description.
             if module.get("more_events") or not ("rows" in module or module["events"]):
                 return None

@@ -22,6 +22,7 @@ from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
 from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.execution import MAX_CASCADE
 from agentworld_core.world.modules.output import ACTION, kinds_of
 
 MAX_FAILURES_SHOWN = 10
@@ -58,6 +59,15 @@ class Reporter:
         # The text has no height, so that a failure which repeats at every beat is shown only once.
         text += "\nThe world continues without the changes of that call. Pass strict=True to raise an error instead."
         warn(RuleFailedWarning(text, failures, receipts), self._registry)
+
+    def report_undelivered(self, undelivered: Sequence[tuple[str, str]]) -> None:
+        """Warn about events that were dropped at the cascade limit, given as pairs of kind and subscribed module."""
+        if undelivered:
+            kind, module_id = undelivered[0]
+            self.report_doubt(
+                f"the event {kind} was not delivered to {module_id}, because events can cause each other only "
+                f"{MAX_CASCADE} levels deep; end the chain sooner, or continue it at the next beat"
+            )
 
     def report_unknown_name(self, message: str) -> None:
         """Raise NotFound, or warn, about a name that is probably a typo."""

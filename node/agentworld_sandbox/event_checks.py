@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import warnings
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.ids import KIND_LENGTH, is_kind
 from agentworld_core.world.modules.documents import kind_matches
@@ -53,6 +53,43 @@ def warn_of_own_events(trees: Mapping[str, ast.Module]) -> None:
                     "from_others=True if the rule is for events of other modules"
                 )
                 warnings.warn_explicit(message, UserWarning, name, call.lineno)
+
+
+def warn_of_impossible_kinds(trees: Mapping[str, ast.Module], decorator: str, patterns: Iterable[str]) -> None:
+    """Warn about each pattern of ``@on`` or ``@on_event`` that no valid kind matches.
+
+    This is not an error, because version 0.1.0 built such scripts. ``trees`` has the script's files by name.
+    """
+    for pattern in patterns:
+        prefix = pattern.removesuffix("*")
+        if is_kind(prefix) or (prefix != pattern and is_kind(prefix + "x")):
+            continue
+        places = (
+            (name, call.lineno)
+            for name, tree in trees.items()
+            for call, kind in _calls(tree, decorator)
+            if kind == pattern
+        )
+        name, line = next(places, (next(iter(trees)), 1))  # a computed kind has no known line
+        message = f"@{decorator}({pattern!r}) will never be called, because this is not a valid kind; {_KIND_SYNTAX}"
+        warnings.warn_explicit(message, UserWarning, name, line)
+
+
+def is_aliased(tree: ast.Module, function: str) -> bool:
+    """Return whether a file may call a function of ``agentworld`` as anything but ``NAME`` or ``agentworld.NAME``."""
+    nodes = list(ast.walk(tree))
+    imported = [one for node in nodes if isinstance(node, ast.ImportFrom) for one in node.names]
+    if any(one.name == function and one.asname not in (None, function) for one in imported):
+        return True
+    # Another file of the script may pass the function on, so every imported module counts.
+    modules = [one.asname or one.name for node in nodes if isinstance(node, ast.Import) for one in node.names]
+    spellings = {f"{module}.{function}" for module in modules}
+    if any(one.name in (function, "*") for one in imported):
+        spellings.add(function)
+    plain_names = (function, f"agentworld.{function}")
+    plain_calls = {node.func for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) in plain_names}
+    references = (node for node in nodes if isinstance(node, ast.Name | ast.Attribute) and node not in plain_calls)
+    return any(ast.unparse(node) in spellings for node in references)
 
 
 def _calls(tree: ast.Module, function: str) -> Iterator[tuple[ast.Call, str]]:

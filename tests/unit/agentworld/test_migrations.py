@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import runpy
+
 import pytest
 
+import agentworld
+from agentworld import testing
+from agentworld.testing import call
 from agentworld.world import RuleFailed, World
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
@@ -128,3 +133,45 @@ def test_mistakes_are_reported_by_the_build():
     ):
         with pytest.raises(InvalidField, match=message):
             build_script("bank.py", NEW.replace(old, new).encode())
+
+
+def import_script(path, source, monkeypatch):
+    monkeypatch.setattr(agentworld, "script", agentworld.Script())
+    path.write_text(source)
+    return runpy.run_path(str(path))
+
+
+def test_call_runs_one_migration_to_its_end(tmp_path, monkeypatch):
+    bank = import_script(tmp_path / "bank.py", NEW, monkeypatch)
+    accounts = {name: {"gold": 60, "children": 2} for name in "abcde"}
+    answer = call(bank["rename"], {"queue": [1]}, rows={"accounts": accounts})
+    assert answer.rows == {"accounts": {name: {"coins": 60, "children": 2, "share": 30} for name in "abcde"}}
+    assert answer.state == {"queue": [1]}
+    assert call(bank["sum_queue"], {"queue": [1, 2, 3]}).state == {"queue": [], "sum": 6}
+
+
+def test_call_sets_parameters_of_a_migration_and_compares_it_with_a_world(tmp_path, monkeypatch):
+    source = """\
+from agentworld import migration
+
+RATE = 1
+
+@migration("rate")
+def rate(state):
+    state["rate"] = RATE
+
+@migration("slow")
+def slow(state):
+    state["sum"] = sum(number % 7 for number in range(300_000))
+
+@migration("endless")
+def endless(state):
+    return True
+"""
+    bank = import_script(tmp_path / "bank.py", source, monkeypatch)
+    assert call(bank["rate"], {}, RATE=3).state == {"rate": 3}
+    with pytest.raises(AssertionError, match="does something else in a world"):
+        call(bank["slow"], {})
+    monkeypatch.setattr(testing, "MAX_MIGRATION_CALLS", 3)
+    with pytest.raises(AssertionError, match="has not finished after 3 calls"):
+        call(bank["endless"], {})

@@ -56,7 +56,8 @@ def rule_for(kind):
 
 @pytest.mark.slow
 async def test_tools_are_portable_and_take_both_published_and_declared_names(tmp_path):
-    world = world_with(tmp_path, ODD_RULES)
+    with pytest.warns(UserWarning, match="3d.unusable.* will never be called"):
+        world = world_with(tmp_path, ODD_RULES)
     async with playing(world) as call:
         for tool in (await call.client.list_tools()).tools:
             assert_portable(tool.input_schema)
