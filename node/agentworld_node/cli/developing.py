@@ -409,17 +409,28 @@ class _Workshop:
         self.begin_again()
         found = {"module_id": module_id, "version": version, "height": height, "seconds": seconds}
         _say(self._output, found, Text(says, "green"))
-        await self._report_unused_tables(module_id, module)
+        try:
+            await self._report_unused_tables(module_id, module)
+            await self._report_kept_state(source, module)
+        except AgentWorldError as error:
+            if _is_transient(error):
+                source.saves.again()  # the next attempt finds the module active, and repeats only these checks
+            print_error(error, self._output)
         if self._output is Output.json:
             return
-        start = start_of(module.script)
-        kept = None if start == source.start else await read_record(self._client, ModuleStateRecord, module_id)
-        if kept is not None and kept.state != initial_state(module.code):
-            console.print(f"{module_id} goes on with the state that it has; --fresh begins again", style="dim")
-        source.start = start
         if is_first and (first := _example(module)) and first[0] not in self._suggested:
             self._suggested.add(first[0])
             console.print(f"try it: {typed('submit', *first, gateway=self._gateway)}", markup=False)
+
+    async def _report_kept_state(self, source: _Source, module: ModuleFile) -> None:
+        """Tell the user that a changed ``start`` does not replace the state that the module already has."""
+        start = start_of(module.script)
+        if self._output is Output.json or start == source.start:
+            return
+        kept = await read_record(self._client, ModuleStateRecord, source.module_id)
+        if kept is not None and kept.state != initial_state(module.code):
+            console.print(f"{source.module_id} goes on with the state that it has; --fresh begins again", style="dim")
+        source.start = start
 
     async def _enact(self, module: ModuleFile) -> tuple[str, int | None]:
         """Returns the version that is in force now, and since which height unless it was before."""

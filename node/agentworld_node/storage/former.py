@@ -121,8 +121,8 @@ def guard(folder: Path, *, files: FileSystem) -> None:
 
     To them the folder has a log of a newer format.
     """
-    path = folder / GUARD
-    if not _is_guarded(folder):
+    path, was_guarded = folder / GUARD, _is_guarded(folder)
+    if not was_guarded:
         header = _LOG_HEADER.pack(0, _GUARD_MAGIC, bytes(_MARK), 0, bytes(32))[_CRC:]
         make_folders(files, path.parent)
         put_durably(files, path, crc32(header).to_bytes(_CRC, "little") + header, temporary=path.with_suffix(".new"))
@@ -132,10 +132,11 @@ def guard(folder: Path, *, files: FileSystem) -> None:
                 try_remove(old)
     for name in _OWN_DIRECTORIES:
         if os.path.lexists(folder / name):
-            try_remove(folder / name, recursive=False)
+            # A mount point, or a directory with other files in it, stays for good. One warning about it is enough.
+            try_remove(folder / name, recursive=False, quiet=was_guarded)
 
 
-def try_remove(path: Path, *, recursive: bool = True) -> bool:
+def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bool:
     """Delete a migrated file, link or directory, and return whether that has worked.
 
     A failure is only a warning, because the node no longer needs the data. A mount point can never be deleted.
@@ -148,7 +149,8 @@ def try_remove(path: Path, *, recursive: bool = True) -> bool:
         else:
             path.rmdir()
     except OSError as error:
-        log.warning("cannot delete %s: %s. It is left over from data format 1", path, error.strerror)
+        level = logging.DEBUG if quiet else logging.WARNING
+        log.log(level, "cannot delete %s: %s. It is left over from data format 1", path, error.strerror)
         return False
     return True
 

@@ -6,12 +6,13 @@ import dataclasses
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from rich.text import Text
 
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.errors import ActionNotTaken
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governor import Governor, manifest_for
 from agentworld_client.submit import Agent
@@ -134,3 +135,24 @@ def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
 
     assert not all(is_shown("town.work") for _ in range(10))
     assert is_shown("town.buy")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failing", ["find_unused_tables", "read_record"])
+async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, monkeypatch, capsys, failing) -> None:
+    script = tmp_path / "lake.py"
+    script.write_text(
+        "from agentworld import on, start\nstart({'fish': 1})\n@on('lake.fish')\ndef fish(state, action): pass\n"
+    )
+    reads = {"find_unused_tables": AsyncMock(return_value={"nets": 2}), "read_record": AsyncMock(return_value=None)}
+    reads[failing].side_effect = [GatewayUnreachable("the gateway does not answer"), reads[failing].return_value]
+    for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
+        monkeypatch.setattr(developing, name, read)
+    workshop = developing._Workshop(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
+    monkeypatch.setattr(workshop, "_enact", AsyncMock(return_value=("1.0.0", None)))
+    sources = [developing._Source(script, None)]
+    for _ in range(4):
+        await workshop.take_saves(sources, prune=False)
+    shown = "".join(capsys.readouterr())
+    assert [shown.count(text) for text in ("does not answer", "table nets", "try it")] == [1, 1, 1]
+    assert [read.await_count for read in reads.values()] == [2, 2 if failing == "read_record" else 1]

@@ -282,3 +282,10 @@ def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
     done = subprocess.run([*command, "--output", "json"], capture_output=True, text=True, timeout=120, check=True)
     notices = [notice for notice in json.loads(done.stdout)["notices"] if "cannot be undone" in notice]
     assert [notice.split()[0] for notice in notices] == [str(data) for data in sorted(world.glob("nodes/*/data"))] != []
+
+
+def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
+    for _ in range(2):
+        DataFolder.open(legacy).close()
+    assert caplog.text.count("cannot delete") == 1
