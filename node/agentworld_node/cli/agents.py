@@ -383,6 +383,7 @@ def _summarize_clocks(status: NodeStatus) -> str:
 
 def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
     def for_people() -> None:
+        node_status = NodeStatus.from_json(found)
         if world is not None:
             print_world(world)
         print_pairs(
@@ -394,13 +395,13 @@ def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
                 ("state root", found["head"]["state_root"]),
                 ("epoch", found["directory"]["epoch"]),
                 ("writer", f"{found['writer']['holder'] or '-'} (term {found['writer']['term']})"),
-                ("revocations", _revocations(NodeStatus.from_json(found))),
+                ("revocations", _revocations(node_status)),
                 ("signing key", found["signing"]["active_key_id"] or "-"),
-                ("sync", _describe_sync(NodeStatus.from_json(found))),
+                ("sync", _describe_sync(node_status)),
                 ("mempool", found["mempool"]["actions"]),
                 ("progress", found["consensus"]["message"]),
-                *_proposer_problems(NodeStatus.from_json(found), world),
-                ("clocks", _summarize_clocks(NodeStatus.from_json(found))),
+                *_proposer_problems(node_status, world),
+                ("clocks", _summarize_clocks(node_status)),
                 # Gateways are not listed: nobody needs them.
                 ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
             ],
