@@ -11,7 +11,7 @@ from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.modules.apply import open_table
 from agentworld_core.world.modules.documents import kind_matches
 from agentworld_core.world.modules.isolation import RULE_ENTRY
-from agentworld_core.world.modules.output import kinds_of
+from agentworld_core.world.modules.output import is_kernel_kind, kinds_of
 
 
 class EventKinds:
@@ -39,6 +39,8 @@ class EventKinds:
         if any(kind_matches(kind, name) for name in EVENT_KINDS):
             return None
         known = set(EVENT_KINDS)
+        if is_kernel_kind(kind) and not kind.endswith("*"):
+            return known  # no module may emit it
         table = open_table(self._chain.state.tree)
         descriptions = description_of(self._chain.state.tree)["modules"]
         for manifest in table.modules if table else ():

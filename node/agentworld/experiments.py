@@ -34,8 +34,9 @@ def batch_run(
 
     A parameter that is a list, tuple, set or range has each of its values in turn. All combinations are run, each with
     the seeds from 0 to ``iterations`` - 1. If a result has the name of a parameter, or ``seed``, but a different value,
-    the hidden column is added with the prefix ``run_``. The warnings of worlds, such as RuleFailedWarning, are issued
-    in the calling process, each with the first run that had it.
+    the hidden column is added with the prefix ``run_``. A parameter named ``seed`` replaces those seeds, so that
+    ``iterations`` repeats each run with the same one. The warnings of worlds, such as RuleFailedWarning, are issued in
+    the calling process, each with the first run that had it.
 
     Several processes import the model. So it must be a function of a file, which a notebook is not, and a script calls
     this below ``if __name__ == "__main__":``. Otherwise BrokenProcessPool says so.

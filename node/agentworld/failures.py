@@ -97,7 +97,8 @@ class Reporter:
             text += f": {failure.detail}"
         if _LINE.search(failure.detail) or failure.module_id not in self._scripts:
             return text
-        # A limit stops the call from outside, so the interpreter cannot name a line. Name the rules that were called.
+        # A limit stops the call from outside, so the interpreter cannot name a line. The kernel names the rule only for
+        # an event, where it calls each rule alone. For an action, list the rules that were called.
         key = failure.module_id, failure.trigger
         if key not in self._rule_names:
             self._rule_names[key] = "".join(_find_rules(*self._scripts[failure.module_id], failure.trigger))

@@ -8,6 +8,7 @@ import pytest
 
 from agentworld.world import World
 from agentworld_client.description import described_by
+from agentworld_core.errors import NotFound
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_sandbox import scripts
 from agentworld_sandbox.scripts import build_script
@@ -56,6 +57,47 @@ def test_an_aliased_rows_makes_the_list_of_tables_incomplete():
     assert (description.get("more_rows"), description.get("more_events")) == (True, None)
 
 
+@pytest.mark.parametrize(
+    ("call", "tables", "is_incomplete"),
+    [
+        ("rows(NETS)", ["nets"], False),
+        ('rows(table="nets")', ["nets"], False),
+        ('rows("nets", "lake")', ["nets"], False),
+        ('rows("nets", module="")', ["nets"], False),
+        ('rows("offers", MARKET)', [], False),
+        ('rows("nets", action.actor)', [], True),
+        ('rows(f"nets.{action.actor}")', [], True),
+        ("rows(**action.payload)", [], True),
+        ('rows("nets"); [rows for rows in "ab"]', ["nets"], True),
+    ],
+)
+def test_the_description_lists_each_table_or_says_that_there_are_more(call, tables, is_incomplete):
+    source = RULE.format(imports='from agentworld import rows\nNETS = "nets"\nMARKET = "market"', call=call)
+    description = json.loads(scripts._described("lake", [source.encode()], {}))
+    assert (description["rows"], "more_rows" in description) == (tables, is_incomplete)
+
+
+def test_a_typo_is_reported_if_the_script_has_constants_for_its_names(tmp_path):
+    imports = 'from agentworld import emit, rows\nCAUGHT = "lake.caught"\nNETS = "nets"'
+    (tmp_path / "lake.py").write_text(RULE.format(imports=imports, call="emit(CAUGHT, nets=len(rows(NETS)))"))
+    world = World([tmp_path / "lake.py"], native=True, strict=True)
+    assert (world.table("lake.caught"), world.rows("lake", "nets")) == ([], {})
+    with pytest.raises(NotFound, match=r"did you mean lake\.caught"):
+        world.table("lake.cauhgt")
+    with pytest.raises(NotFound, match="no table net; it has: nets"):
+        world.rows("lake", "net")
+
+
+def test_names_that_a_script_cannot_have_are_reported_even_if_it_computes_its_kinds(tmp_path):
+    source = RULE.format(imports="from agentworld import emit", call='emit("lake." + action.actor)')
+    (tmp_path / "lake.py").write_text(source)
+    world = World([tmp_path / "lake.py"], native=True, strict=True)
+    with pytest.raises(NotFound, match=r"did you mean agent\.moved"):
+        world.table("agent.move")
+    with pytest.raises(NotFound, match="no table nets; it has: none"):
+        world.history("lake", "nets")
+
+
 def test_the_events_of_a_module_of_the_first_release_are_not_taken_for_complete(tmp_path, monkeypatch):
     """Version 0.1.0 did not note that a script computes kinds, and its modules have only the entry ``reduce``."""
     monkeypatch.setattr(scripts, "_described", lambda *_: b'{"events":{},"rows":[]}')
@@ -63,7 +105,8 @@ def test_the_events_of_a_module_of_the_first_release_are_not_taken_for_complete(
     code, manifest = build_script("lake.py", source.encode())
     (tmp_path / "lake.wasm").write_bytes(code)
     (tmp_path / "lake.json").write_text(json.dumps({**manifest, "exports": ["reduce"]}))
-    assert World([tmp_path / "lake.wasm"], strict=True).table("lake.ada") == []
+    world = World([tmp_path / "lake.wasm"], strict=True)
+    assert (world.table("lake.ada"), world.rows("lake", "nets")) == ([], {})
 
 
 def test_an_event_beyond_the_cascade_limit_is_reported(tmp_path):
@@ -83,6 +126,17 @@ def test_a_rule_for_an_impossible_kind_builds_with_a_warning(decorator):
     assert [(one.filename, one.lineno) for one in caught] == [("town.py", 1 if "+" in decorator else 3)]
 
 
+def test_a_rule_for_an_event_that_the_kernel_does_not_have_builds_with_a_warning():
+    """The action is agent.move and its event is agent.moved, so they are easy to confuse."""
+    source = b'from agentworld import on_event\n\n@on_event("agent.move")\ndef walk(state, event):\n    pass\n'
+    with pytest.warns(UserWarning, match=r"will never be called.*did you mean agent\.moved") as caught:
+        build_script("town.py", source)
+    assert [(one.filename, one.lineno) for one in caught] == [("town.py", 3)]
+
+
 def test_valid_patterns_build_without_a_warning():
-    decorators = "".join(f'@on("{kind}")\n' for kind in ("*", "town.*", "town.w*", "a.b.c.*", "town.walk_3d"))
-    build_script("town.py", f"from agentworld import on\n{decorators}def walk(state, action):\n    pass\n".encode())
+    actions = ("*", "town.*", "town.w*", "a.b.c.*", "town.walk_3d", "agent.dance")
+    events = ("*", "agent*", "agent.mov*", "step*", "module.emitted", "rule.decision", "bank.lent")
+    decorators = [f'@on("{kind}")\n' for kind in actions] + [f'@on_event("{kind}")\n' for kind in events]
+    source = f"from agentworld import on, on_event\n{''.join(decorators)}def walk(state, action):\n    pass\n"
+    build_script("town.py", source.encode())

@@ -1,0 +1,92 @@
+"""Find the calls of ``emit``, ``rows`` and other functions of ``agentworld`` in the source of a script."""
+
+from __future__ import annotations
+
+import ast
+from collections import Counter
+from collections.abc import Iterator, Mapping
+
+from agentworld_core.dataclass import dataclass
+
+
+@dataclass(frozen=True)
+class ScriptCall:
+    """One call, with the string constants of its file.
+
+    ``is_certain`` is false if the name may refer to another function, such as one of the script's own. A description
+    includes such a call, but a check must not reject it.
+    """
+
+    node: ast.Call
+    constants: Mapping[str, str]
+    is_certain: bool
+
+    def argument(self, position: int, keyword: str) -> ast.expr | None:
+        """Return an argument, whether it is passed by position or by keyword."""
+        if position < len(self.node.args):
+            return self.node.args[position]
+        return next((word.value for word in self.node.keywords if word.arg == keyword), None)
+
+    def text(self, position: int, keyword: str) -> str | None:
+        """Return an argument that is a string or a constant, or None if it is computed or absent."""
+        match self.argument(position, keyword):
+            case ast.Constant(value=str(text)):
+                return text
+            case ast.Name(id=name):
+                return self.constants.get(name)
+        return None
+
+
+def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
+    """Yield each call in a file that may be one of a function of ``agentworld``."""
+    bindings = _count_bindings(tree)
+    imported = set[str]()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            imported |= {f"{one.asname or one.name}.{function}" for one in node.names if one.name == "agentworld"}
+        elif isinstance(node, ast.ImportFrom) and node.module == "agentworld":
+            imported |= {one.asname or function for one in node.names if one.name in (function, "*")}
+    spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may pass it on
+    constants = {name: value for name, value in _string_constants(tree) if bindings[name] == 1}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
+            yield ScriptCall(node, constants, is_certain=spelling in imported and spelling not in bindings)
+
+
+def is_aliased(tree: ast.Module, function: str) -> bool:
+    """Return whether a file may call a function of ``agentworld`` as anything but ``NAME`` or ``agentworld.NAME``."""
+    nodes = list(ast.walk(tree))
+    imported = [one for node in nodes if isinstance(node, ast.ImportFrom) for one in node.names]
+    if any(one.name == function and one.asname not in (None, function) for one in imported):
+        return True
+    # Another file of the script may pass the function on, so every imported module counts.
+    modules = [one.asname or one.name for node in nodes if isinstance(node, ast.Import) for one in node.names]
+    spellings = {f"{module}.{function}" for module in modules}
+    if any(one.name in (function, "*") for one in imported):
+        spellings.add(function)
+    plain_names = (function, f"agentworld.{function}")
+    plain_calls = {node.func for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) in plain_names}
+    references = (node for node in nodes if isinstance(node, ast.Name | ast.Attribute) and node not in plain_calls)
+    return any(ast.unparse(node) in spellings for node in references)
+
+
+def _count_bindings(tree: ast.Module) -> Counter[str]:
+    """Count how often each name is assigned, defined or used as a parameter, in any scope."""
+    bindings = Counter[str]()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load):
+            bindings[node.id] += 1
+        elif isinstance(node, ast.FunctionDef | ast.ClassDef):
+            bindings[node.name] += 1
+        elif isinstance(node, ast.arg):
+            bindings[node.arg] += 1
+    return bindings
+
+
+def _string_constants(tree: ast.Module) -> Iterator[tuple[str, str]]:
+    for node in tree.body:
+        match node:
+            case ast.Assign(targets=[ast.Name(id=name)], value=ast.Constant(value=str(text))):
+                yield name, text
+            case ast.AnnAssign(target=ast.Name(id=name), value=ast.Constant(value=str(text))):
+                yield name, text
