@@ -8,6 +8,9 @@ One unacceptable tool fails a model's whole request, so nothing outside this sub
 - An ``enum`` holds only plain, non-empty strings.
 - Names are ASCII identifiers of at most 64 characters.
 
+Limits such as ``maximum`` stay, although Anthropic's optional strict mode rejects them: its SDK has a function that
+moves them into the description, and other clients use them to constrain the model.
+
 A constraint that the subset cannot express moves into the description. A field whose type it cannot express, such as a
 map, is published as a string of JSON named ``FIELD_json``. The new name keeps calls unambiguous: under the declared
 name, the string ``"12"`` still means text. Arguments are validated against the declared schema after decoding.
