@@ -21,7 +21,7 @@ from agentworld_client.status import (
 )
 from agentworld_core.consensus.equivocation import offender_of, place_of
 from agentworld_core.consensus.events import LockedValue
-from agentworld_core.consensus.status import HeightView, verdict
+from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, HeightView, verdict
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
@@ -140,9 +140,8 @@ class StatusReporter:
 
 
 def _storage_state(node: Node) -> str:
-    if node.ledger.full:
-        return "full"
-    return "locked" if node.ledger.write_problem else "ok"
+    problem = node.ledger.write_problem
+    return "ok" if problem is None else {STORAGE_FULL: "full", STORAGE_LOCKED: "locked"}[problem.state]
 
 
 def used_ratio(node: Node) -> float:

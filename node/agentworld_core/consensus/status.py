@@ -169,6 +169,18 @@ class LeaseObservation:
 
 
 @dataclass(frozen=True, kw_only=True)
+class WriteProblem:
+    """The reason why a node cannot write for now; ``state`` is STORAGE_FULL or STORAGE_LOCKED."""
+
+    state: str
+    cause: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.cause}; {self.remedy}"
+
+
+@dataclass(frozen=True, kw_only=True)
 class ConsensusSnapshot:
     """The state of a node that explains the progress of its world; times are milliseconds of its monotonic clock.
 
@@ -185,8 +197,7 @@ class ConsensusSnapshot:
     revocations_synced: bool = True
     waited_ms: int = 0
     failure: str | None = None
-    storage_full: bool = False
-    write_problem: str = ""
+    write_problem: WriteProblem | None = None
     behind: str | None = None
     abstention: str | None = None
     """The reason why the node does not vote until it has recovered its vote record."""
@@ -243,9 +254,8 @@ def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     view = snapshot.view
     if snapshot.failure is not None:
         return NODE_FAILED, f"this node cannot go on until it is started again: {snapshot.failure}"
-    if snapshot.storage_full or snapshot.write_problem:
-        state = STORAGE_FULL if snapshot.storage_full else STORAGE_LOCKED
-        return state, f"this node writes no blocks: {snapshot.write_problem or 'its data folder is full'}"
+    if snapshot.write_problem is not None:
+        return snapshot.write_problem.state, f"this node writes no blocks: {snapshot.write_problem}"
     if snapshot.behind is not None:
         return CATCHING_UP, f"this node is not at the head ({snapshot.behind}); ask another one"
     if view is None:

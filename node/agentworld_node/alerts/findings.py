@@ -10,6 +10,7 @@ from types import MappingProxyType
 from agentworld_client.clock import unix_ms
 from agentworld_core.alerts.rules import CRITICAL, WARN, Finding, OpenAlert, Subject, comparison_findings
 from agentworld_core.consensus.equivocation import offender_of
+from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
@@ -51,10 +52,9 @@ class FaultFinder:
         A node that no longer speaks for the world still finds out when that is over.
         """
         found = []
-        if self.ledger.full:
-            found.append(self._lasting(self.node_id, "disk_full", CRITICAL, self.ledger.write_problem))
-        elif self.ledger.write_problem:
-            found.append(self._lasting(self.node_id, "storage_locked", CRITICAL, self.ledger.write_problem))
+        if problem := self.ledger.write_problem:
+            code = {STORAGE_FULL: "disk_full", STORAGE_LOCKED: "storage_locked"}[problem.state]
+            found.append(self._lasting(self.node_id, code, CRITICAL, str(problem)))
         self.revocation_comparer.has_told = any(code.startswith(_COMPARISON) for _, code in told)
         at_risk = list(self._quorum_at_risk(told))
         if self.revocation_comparer.speaks_for_world():
@@ -66,7 +66,7 @@ class FaultFinder:
     def _about_world(self, spec: RevocationSpec, told: Mapping[Subject, OpenAlert]) -> Iterator[Finding]:
         world_id, verdict = self.ledger.genesis.world_id, self.progress.verdict()
         stalled = told.get((world_id, "world_stalled"))
-        if self.ledger.write_problem:  # the others may go on without this node
+        if self.ledger.write_problem:  # the other validators may continue without this node
             yield from [] if stalled is None else [_as_before(stalled)]
         elif verdict.stalled:
             says = f"a block is due and none is committed: {verdict.message}"

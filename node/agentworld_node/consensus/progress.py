@@ -69,7 +69,6 @@ class Progress:
             revocations_synced=self.revocations_synced.is_set(),
             waited_ms=self._waited_ms(),
             failure=self.failure(),
-            storage_full=self.ledger.full,
             write_problem=self.ledger.write_problem,
             abstention=self.abstention(),
             behind=self.sync.behind(),

@@ -306,8 +306,8 @@ class GatewayRole:
         if self.stopping.is_set():
             # Behind one address there may be others, or this one again.
             return NotAvailable("the node is stopping", remedy="try another node", retry_after_ms=RETRY_AFTER_MS)
-        cause, _, _ = self.ledger.write_problem.partition(";")  # the remedy is for the administrator
-        return Busy(cause, remedy="try another node") if cause else None
+        problem = self.ledger.write_problem  # its remedy is for the administrator, not for clients
+        return None if problem is None else Busy(problem.cause, remedy="try another node")
 
     def _latest(self, result: SubmitResult) -> SubmitResult:
         if isinstance(result, AgentWorldError) or isinstance(result.receipt, Receipt):

@@ -21,6 +21,7 @@ from agentworld_client.documents import lazy_events_document
 from agentworld_client.events import EventKeys
 from agentworld_core.codec import array_head, decode, encode
 from agentworld_core.consensus.events import LockedValue
+from agentworld_core.consensus.status import WriteProblem
 from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.errors import (
     AgentWorldError,
@@ -250,8 +251,8 @@ class Ledger:
         return self.persistence.full
 
     @property
-    def write_problem(self) -> str:
-        """Why the ledger takes no new work for now, with the remedy: it is full or locked. Empty if it takes work."""
+    def write_problem(self) -> WriteProblem | None:
+        """The reason why the ledger accepts no new work for now, or None if it does."""
         return self.persistence.write_problem
 
     @property

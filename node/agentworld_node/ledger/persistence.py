@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, WriteProblem
 from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_node.ledger.data_folder import DataFolder
 from agentworld_node.storage.errors import StorageFull
@@ -48,15 +49,18 @@ class Persistence:
         self._checkpoint: asyncio.Future[None] | None = None
 
     @property
-    def write_problem(self) -> str:
-        """Why no new work is taken for now, with the remedy; empty if it is taken."""
+    def write_problem(self) -> WriteProblem | None:
+        """The reason why the node accepts no new work for now, or None if it does."""
         if self.full and self._is_at_limit:
-            return "the data folder is full: it has reached spec.storage.maxBlobBytes; raise that limit"
+            cause = "the data folder is full: it has reached spec.storage.maxBlobBytes"
+            return WriteProblem(state=STORAGE_FULL, cause=cause, remedy="raise that limit")
         if self.full:
-            return "the data folder is full; free space or enlarge the volume"
+            remedy = "free space or enlarge the volume"
+            return WriteProblem(state=STORAGE_FULL, cause="the data folder is full", remedy=remedy)
         for name in tuple(self._locked_files.values()):
-            return f"another process has locked {name}; close the program that is writing to it (`fuser` names it)"
-        return ""
+            remedy = "close the program that is writing to it (`fuser` names it)"
+            return WriteProblem(state=STORAGE_LOCKED, cause=f"another process has locked {name}", remedy=remedy)
+        return None
 
     def fail(self, error: AgentWorldError) -> None:
         """Notes that the ledger cannot go on, and wakes the tasks that wait for that; the first reason stays."""

@@ -285,7 +285,7 @@ class History:
             began = asyncio.get_running_loop().time()
             try:
                 if self.ledger.write_problem:
-                    raise Busy(self.ledger.write_problem)
+                    raise Busy(str(self.ledger.write_problem))
                 await self._extend(wanted)
             except AgentWorldError as error:
                 if self.ledger.failure is not None:

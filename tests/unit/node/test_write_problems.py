@@ -67,9 +67,9 @@ async def test_a_write_to_the_other_file_does_not_end_the_report(tmp_path: Path)
             commit = asyncio.create_task(ledger.apply(chain.bundles[0]))
             await eventually(lambda: ledger.write_problem)
             await ledger.store_vote(vote("a", Round(0, 0), PREVOTE, None, height=2), None)
-            assert "world.sqlite" in ledger.write_problem
+            assert "world.sqlite" in ledger.write_problem.cause
         await commit
-        assert ledger.write_problem == ""
+        assert ledger.write_problem is None
 
 
 async def test_the_size_limit_is_not_reported_as_a_small_volume(node: RunningNode) -> None:

@@ -44,13 +44,17 @@ def test_a_node_in_trouble_speaks_of_itself() -> None:
         words.NODE_FAILED,
         "this node cannot go on until it is started again: the log is damaged",
     )
-    assert told(bench, storage_full=True)[0] == words.STORAGE_FULL
+    full = words.WriteProblem(state=words.STORAGE_FULL, cause="the disk is full", remedy="free space")
+    assert told(bench, write_problem=full) == (
+        words.STORAGE_FULL,
+        "this node writes no blocks: the disk is full; free space",
+    )
     assert told(bench, behind="12 blocks behind") == (
         words.CATCHING_UP,
         "this node is not at the head (12 blocks behind); ask another one",
     )
     assert verdict(ConsensusSnapshot(view=None)).state == words.STARTING
-    assert seen(bench, storage_full=True).stalled, "a full disk is no matter of time"
+    assert seen(bench, write_problem=full).stalled, "a full disk is no matter of time"
 
 
 def test_clocks_that_differ_are_named_before_the_votes_that_they_hold_back() -> None:

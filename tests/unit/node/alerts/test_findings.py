@@ -10,7 +10,7 @@ import pytest
 
 from agentworld_client.status import MemberRevocations, Reconciliation
 from agentworld_core.alerts.rules import WARN, Alert, OpenAlert, Subject, raise_alerts
-from agentworld_core.consensus.status import COMPARING, IDLE
+from agentworld_core.consensus.status import COMPARING, IDLE, STORAGE_FULL, WriteProblem
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.world.modules import capacity
 from agentworld_core.world.tree import Tree
@@ -162,8 +162,7 @@ class Parts:
         self.spec = RevocationSpec(**settings)
         self.speaks, self.clock = True, 0.0
         self.ledger = SimpleNamespace(
-            full=False,
-            write_problem="",
+            write_problem=None,
             evidence={},
             genesis=SimpleNamespace(world_id="aurora"),
             height=0,
@@ -238,7 +237,7 @@ def test_nothing_is_over_because_this_node_cannot_judge_it(parts: Parts) -> None
     parts.stalled = True
     parts.compare(v1="silent")
     parts.pass_time(1)
-    parts.ledger.full, parts.ledger.write_problem = True, "the data folder is full"
+    parts.ledger.write_problem = WriteProblem(state=STORAGE_FULL, cause="the disk is full", remedy="free space")
     ends = [subject for *subject, is_end in parts.pass_time(900) if is_end]
     assert ends == [], "without a quorum nobody compares, and with a full disk this node may be behind"
 
