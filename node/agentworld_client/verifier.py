@@ -165,10 +165,11 @@ class Verifier:
         """Hands each block that is replayed from now on, with its execution, to the observer."""
         self._observer = observer
 
-    def resume(self, chain: ChainState, *, actions: int, certificate: CommitCertificate) -> None:
-        """Continue after the blocks that an earlier verifier has replayed. They are not checked again.
+    def resume(self, chain: ChainLinks, *, actions: int, certificate: CommitCertificate) -> None:
+        """Continue after the blocks that an earlier verifier has accepted. They are not checked again.
 
-        ``actions`` is the number of their actions, and ``certificate`` belongs to the last block.
+        ``actions`` is the number of their actions, and ``certificate`` belongs to the last block. A replay needs a
+        ``ChainState``.
         """
         self.chain, self._stored, self._actions = chain, chain.height, actions
         self._signers = tuple(vote.validator_id for vote in certificate.votes)

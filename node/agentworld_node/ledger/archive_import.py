@@ -1,7 +1,7 @@
 """Import of a world into a new data folder, from an archive or a bucket, verified and replayed first.
 
 The work is done in a separate folder, which is made durable as a whole and renamed in the end. A killed import leaves
-only that folder. The import of an archive then starts over, and that of a bucket resumes.
+only that folder, and the next import resumes from it.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import shutil
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from agentworld_client.archive import ArchiveSource
@@ -18,13 +18,14 @@ from agentworld_client.source import WorldSource
 from agentworld_client.verifier import VerificationReport, Verifier
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.ledger.block import Execution, block_hash_of
+from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.membership.audit import APPLIED, RESTORE
 from agentworld_core.messages import BlockBundle, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.audit_log import AuditLog
-from agentworld_node.storage.errors import FolderLocked, typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, ResumableFiles, UnsyncedFiles, make_folders, sync_tree, take_lock
+from agentworld_node.storage.errors import typed_errors
+from agentworld_node.storage.files import LOCAL_FILES, ResumableFiles, make_folders, sync_tree, take_lock
 from agentworld_node.storage.world_file import WORLD
 
 log = logging.getLogger(__name__)
@@ -38,27 +39,40 @@ async def import_archive(
     sandbox: Sandbox | None = None,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> VerificationReport:
-    """Returns what was proved of the archive, once the folder holds all of it and a node can start from it.
+    """Import an archive into a folder from which a node can start, and return the report of its verification.
 
     Raises ArchiveDamaged when the archive is wrong, FolderLocked while another import into the folder runs, and the
     errors of ``import_world``; then there is no folder.
     """
     target = _check_target(folder)  # before anything is read
-    temporary = target.with_name(f".{target.name}.import")
-    with ArchiveSource(archive) as source:
-        _clear(temporary)
+    with ArchiveSource(archive) as source, _locked_work_folder(target) as work_folder:
+        return await import_world(
+            source,
+            target,
+            work_folder=work_folder,
+            about=f"the archive {archive.name}",
+            up_to=source.header.height,
+            trusted_genesis=trusted_genesis,
+            sandbox=sandbox,
+            progress=progress,
+            final_check=source.check_rest,
+        )
+
+
+@contextmanager
+def _locked_work_folder(target: Path) -> Iterator[Path]:
+    """Yield a work folder inside a locked, hidden folder beside the target. Both stay if there is work to resume."""
+    hidden = target.with_name(f".{target.name}.import")
+    work_folder = hidden / "replayed"
+    with typed_errors("creating the folder for the import", hidden):
+        make_folders(LOCAL_FILES, hidden)
+        lock = take_lock(LOCAL_FILES.lock, hidden / "lock", what="imports into this folder")
+    with closing(lock):
         try:
-            genesis = await source.genesis()
-            verifier = Verifier(genesis, replay=True, trusted_genesis=trusted_genesis, sandbox=sandbox)
-            with closing(Ledger.open(temporary, genesis, sandbox=sandbox, files=UnsyncedFiles())) as ledger:
-                await _replay(source, verifier, ledger, up_to=None, progress=progress)
-            source.check_rest(verifier.chain)
-            return await _finish(temporary, target, verifier.report(), origin=f"the archive {archive.name}")
-        except FolderLocked:
-            raise  # it belongs to another import
-        except BaseException:
-            shutil.rmtree(temporary, ignore_errors=True)
-            raise
+            yield work_folder
+        finally:
+            if not work_folder.exists():
+                shutil.rmtree(hidden, ignore_errors=True)
 
 
 async def import_world(
@@ -71,8 +85,11 @@ async def import_world(
     trusted_genesis: str | None = None,
     sandbox: Sandbox | None = None,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
+    final_check: Callable[[ChainLinks], None] = lambda _chain: None,
 ) -> VerificationReport:
     """Import the blocks of a source up to a height. ``about`` names the source in the audit log.
+
+    ``final_check`` gets the verified chain, and may raise before the folder is put in place.
 
     The caller must have ``work_folder`` to itself. It stays after a kill, Ctrl-C or an outage of the source, and the
     next call resumes from it. Raises InvalidField when ``folder`` is not empty, VerificationFailed when the source is
@@ -94,6 +111,7 @@ async def import_world(
             if (certificate := ledger.certificate(ledger.height)) is not None:
                 verifier.resume(ledger.chain, actions=ledger.count_actions(), certificate=certificate)
             await _replay(source, verifier, ledger, up_to=up_to, progress=progress)
+        final_check(verifier.chain)
         with typed_errors("creating the folder of the node", target.parent):
             make_folders(LOCAL_FILES, target.parent)
         return await _finish(work_folder, target, verifier.report(), origin=about)
@@ -115,7 +133,7 @@ def _reopen(folder: Path, genesis: Genesis, sandbox: Sandbox | None) -> Ledger |
     try:
         ledger = Ledger.open(folder, genesis, sandbox=sandbox, files=ResumableFiles())
     except AgentWorldError as error:
-        log.warning("cannot resume the interrupted restore, so it starts at the genesis: %s", error)
+        log.warning("cannot resume the interrupted replay, so it starts at the genesis: %s", error)
         return None
     # A damaged world file has been rebuilt from its readable parts, and may have gaps.
     if ledger.first_height != 1 or any(folder.glob(f"{WORLD}.damaged-*")):
@@ -133,7 +151,7 @@ async def _is_prefix(ledger: Ledger, source: WorldSource, *, up_to: int) -> bool
 
 
 async def _replay(
-    source: WorldSource, verifier: Verifier, ledger: Ledger, *, up_to: int | None, progress: Callable[[int, int], None]
+    source: WorldSource, verifier: Verifier, ledger: Ledger, *, up_to: int, progress: Callable[[int, int], None]
 ) -> None:
     """Verify and execute the blocks of the source, and store them in the ledger."""
     ledger.persistence.waits_for_room = False
@@ -180,11 +198,7 @@ def _check_target(folder: Path) -> Path:
     return folder.absolute()
 
 
-def _clear(temporary: Path) -> None:
-    """Removes what a killed import has left, unless that import still runs."""
-    if not temporary.exists():
-        return
-    with typed_errors("removing an interrupted import", temporary):
-        make_folders(LOCAL_FILES, temporary / "log")
-        take_lock(LOCAL_FILES.lock, temporary / "log" / "lock", what="imports into this folder").close()
-        shutil.rmtree(temporary)
+def _clear(work_folder: Path) -> None:
+    if work_folder.exists():
+        with typed_errors("removing an interrupted import", work_folder):
+            shutil.rmtree(work_folder)

@@ -20,7 +20,7 @@ from agentworld_client.kept_keys import Kept
 from agentworld_client.renewal import keys_to_go_on, renew_validators
 from agentworld_client.restored import Restored
 from agentworld_client.unsigned_copy import members_lacking, world_named
-from agentworld_client.verifier import VerificationReport, Verifier
+from agentworld_client.verifier import VerificationReport
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World
@@ -34,6 +34,7 @@ from agentworld_node.local.desired import DesiredState
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.local.manifests import Reading, parse_documents
 from agentworld_node.local.new_folder import new_folder
+from agentworld_node.local.resumable_verification import verify_resumably
 from agentworld_node.storage.errors import typed_errors
 
 _REPLAYED = "replayed"
@@ -197,7 +198,7 @@ async def manifests_of(
         copy = dataclasses.replace(copy, kept=_kept_in(keys, topology))
     kept, renewal = await keys_to_go_on(source, copy, topology, new_keys=new_keys, now_ms=unix_ms())
     genesis = await source.genesis()
-    await Verifier(genesis, trusted_genesis=trusted_genesis).verify(source, up_to=copy.height, progress=progress)
+    await verify_resumably(source, up_to=copy.height, trusted_genesis=trusted_genesis, progress=progress)
     revocations = Revocations(genesis.world_id, copy.revocations)
     restored = Restored(
         genesis=genesis, kept=kept, revocations=revocations, height=copy.height, past=past, renewal=renewal

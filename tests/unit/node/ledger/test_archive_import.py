@@ -1,4 +1,4 @@
-"""An imported folder is the exported world, byte for byte; an import that does not succeed leaves nothing behind."""
+"""An imported folder is the exported world, byte for byte; an import that is interrupted resumes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import dataclasses
 import json
 import subprocess
 import sys
+import tarfile
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -49,10 +50,20 @@ def names_in(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir())
 
 
-def damage(path: Path) -> None:
+def damage(path: Path, offset: int | None = None) -> None:
     data = bytearray(path.read_bytes())
-    data[len(data) * 2 // 3] ^= 1
+    data[offset or len(data) * 2 // 3] ^= 1
     path.write_bytes(data)
+
+
+async def interrupt(archive: Path, folder: Path, height: int) -> None:
+    def stop(done: int, _goal: int) -> None:
+        if done == height:
+            raise asyncio.CancelledError
+
+    with pytest.raises(asyncio.CancelledError):
+        await import_archive(archive, folder, progress=stop)
+    assert folder.name not in names_in(folder.parent)
 
 
 class TestWhatIsImported:
@@ -121,15 +132,13 @@ class TestWhatIsRefused:
             await import_archive(archive, tmp_path / "data")
         assert names_in(tmp_path) == ["world.tar"]
 
-    async def test_an_interrupted_import_leaves_nothing(self, chain: Chain, tmp_path: Path) -> None:
-        await export(ChainSource(chain), tmp_path / "world.tar")
-
-        def stop(done: int, _goal: int) -> None:
-            if done == 5:
-                raise asyncio.CancelledError
-
-        with pytest.raises(asyncio.CancelledError):
-            await import_archive(tmp_path / "world.tar", tmp_path / "data", progress=stop)
+    async def test_a_resumed_import_still_checks_the_snapshot(self, archive: Path, tmp_path: Path) -> None:
+        await interrupt(archive, tmp_path / "data", HEIGHT)
+        with tarfile.open(archive) as entries:
+            last_chunk = entries.getmembers()[-1]
+        damage(archive, last_chunk.offset_data)
+        with pytest.raises(VerificationFailed, match="snapshot"):
+            await import_archive(archive, tmp_path / "data")
         assert names_in(tmp_path) == ["world.tar"]
 
     @pytest.mark.parametrize("part", ["put", "put_block"])
@@ -157,8 +166,8 @@ class TestWhatIsRefused:
         assert names_in(tmp_path) == before
 
     async def test_another_import_into_the_same_place(self, archive: Path, tmp_path: Path) -> None:
-        make_folders(LOCAL_FILES, tmp_path / ".data.import" / "log")
-        lock = LOCAL_FILES.lock(tmp_path / ".data.import" / "log" / "lock")
+        make_folders(LOCAL_FILES, tmp_path / ".data.import")
+        lock = LOCAL_FILES.lock(tmp_path / ".data.import" / "lock")
         with pytest.raises(FolderLocked):
             await import_archive(archive, tmp_path / "data")
         assert names_in(tmp_path) == [".data.import", "world.tar"]
@@ -182,7 +191,7 @@ asyncio.run(import_archive(Path(sys.argv[1]), Path(sys.argv[2]), progress=die))
 
 
 @pytest.mark.slow
-async def test_a_killed_import_leaves_no_folder_and_the_next_one_begins_anew(
+async def test_a_killed_import_leaves_no_folder_and_the_next_one_resumes(
     chain: Chain, archive: Path, tmp_path: Path
 ) -> None:
     words: list[Any] = [sys.executable, "-c", KILLED, archive, tmp_path / "data"]
@@ -190,8 +199,19 @@ async def test_a_killed_import_leaves_no_folder_and_the_next_one_begins_anew(
     assert ended.returncode == -9
     assert "data" not in names_in(tmp_path)
     report = await import_archive(archive, tmp_path / "data")
-    assert report.state_root == chain.state.state_root
+    assert (report.state_root, report.stored_blocks, report.fetched_blocks) == (chain.state.state_root, 6, 2)
     assert names_in(tmp_path) == ["data", "world.tar"]
+
+
+@pytest.mark.slow
+async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive: Path, tmp_path: Path) -> None:
+    await interrupt(archive, tmp_path / "data", 5)
+    with pytest.raises(VerificationFailed):
+        await import_archive(archive, tmp_path / "data", trusted_genesis="a" * 64)
+    assert (await import_archive(archive, tmp_path / "data")).stored_blocks == 5
+    await export(source := FolderSource(tmp_path / "data"), tmp_path / "again.tar")
+    source.close()
+    assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
 
 
 async def test_the_genesis_is_kept_beside_the_log(chain: Chain, archive: Path, tmp_path: Path) -> None:

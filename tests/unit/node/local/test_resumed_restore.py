@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import shutil
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from agentworld_client.errors import VerificationFailed
+from agentworld_client.files import user_folder
 from agentworld_client.verifier import Verifier
 from agentworld_core.errors import NotAvailable
 from agentworld_node.ledger.ledger import Ledger
@@ -108,3 +110,65 @@ async def test_blocks_that_do_not_fit_are_discarded(chain: Chain, tmp_path: Path
 async def test_a_failed_verification_leaves_nothing(chain: Chain, tmp_path: Path) -> None:
     await interrupt(chain, tmp_path / "aurora", 4, VerificationFailed("wrong block", height=5, place="blocks"))
     assert names_in(tmp_path) == []
+
+
+class TestManifestsForACluster:
+    """``restore --manifests`` and ``kubectl agentworld restore`` verify the blocks without storing them."""
+
+    @pytest.fixture(autouse=True)
+    def save_after_every_block(self, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+        async def no_keys(*_: object, **__: object) -> tuple[None, None]:
+            return None, None
+
+        monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+        monkeypatch.setattr(restoring, "keys_to_go_on", no_keys)
+        monkeypatch.setattr(restoring, "identity_secrets", lambda *_: [])
+        monkeypatch.setattr(restoring, "Restored", lambda **_: SimpleNamespace(manifest=lambda _name: {}))
+        monkeypatch.setattr("agentworld_node.local.resumable_verification.SAVE_INTERVAL_MS", 0)
+
+    async def verify(self, chain: Chain, *, height: int = 8, stop_at: int = 0) -> list[int]:
+        """Create the manifests, and return the heights that were verified."""
+        verified = set()
+
+        def progress(done: int, _goal: int) -> None:
+            verified.add(done)
+            if done == stop_at:
+                raise asyncio.CancelledError
+
+        copy = SimpleNamespace(kept=None, revocations=(), height=height)
+        plan = restoring.Plan(copy=copy, reading=parse_documents([("test", manifest("World", "aurora", {}))]))
+        options = {"place": None, "keys": None, "new_keys": False, "trusted_genesis": None}
+        with pytest.raises(asyncio.CancelledError) if stop_at else nullcontext():
+            await restoring.manifests_of(ChainSource(chain), plan, progress=progress, **options)
+        return sorted(verified)
+
+    # Block 2 schedules a membership directory, which is not yet active at that height.
+    @pytest.mark.parametrize("height", [2, 5, 8])
+    async def test_it_resumes_and_a_finished_run_is_not_reused(self, chain: Chain, height: int) -> None:
+        await self.verify(chain, stop_at=height)
+        assert await self.verify(chain) == list(range(height + 1, 9))
+        assert await self.verify(chain) == list(range(1, 9))
+
+    @pytest.mark.parametrize("change", ["other history", "lower height", "damaged file"])
+    async def test_a_position_that_does_not_fit_is_ignored(self, chain: Chain, change: str) -> None:
+        await self.verify(chain, stop_at=8)
+        wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
+        height = 4 if change == "lower height" else 8
+        (position_file,) = (user_folder() / ".verifying").iterdir()
+        if change == "damaged file":
+            position_file.write_bytes(position_file.read_bytes()[:-1])
+        assert await self.verify(wanted, height=height) == list(range(1, height + 1))
+
+    async def test_a_wrong_block_after_the_position_is_found(self, chain: Chain) -> None:
+        await self.verify(chain, stop_at=5)
+        wrong = a_chain()
+        wrong.bundles[5] = dataclasses.replace(wrong.bundles[5], certificate=wrong.bundles[4].certificate)
+        with pytest.raises(VerificationFailed) as failure:
+            await self.verify(wrong)
+        assert failure.value.height == 6
+        assert names_in(user_folder() / ".verifying") == []
+
+    async def test_an_unwritable_home_costs_one_warning(self, chain: Chain, caplog: pytest.LogCaptureFixture) -> None:
+        user_folder().write_text("not a directory")
+        assert await self.verify(chain) == list(range(1, 9))
+        assert caplog.text.count("cannot resume") == 1
