@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import email.utils
 import json
-import re
 import ssl
 from collections.abc import Mapping
 from types import MappingProxyType
@@ -13,6 +12,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from agentworld_client.redaction import without_credentials as without_credentials  # noqa: PLC0414 - public here
 from agentworld_client.startup import Startup
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_core.ledger.difference import Difference
@@ -163,16 +163,6 @@ def nonsense(path: str, reason: str) -> GatewayError:
     """Returns the error of an answer that no gateway gives."""
     document = {"code": "bad_answer", "message": f"the answer to {path} cannot be understood: {reason}"}
     return GatewayError(document, status=502)
-
-
-def without_credentials(url: str) -> str:
-    """Returns a URL as messages show it, which get into logs."""
-    return re.sub("/invite/[^/,]+", "/invite/…", re.sub("//[^/?#]*@", "//", url))
-
-
-def redact_urls(text: str) -> str:
-    """Remove passwords and the secrets of links from every URL in a text."""
-    return re.sub(r"""[^\s'"]+""", lambda word: without_credentials(word[0]) if ":" in word[0] else word[0], text)
 
 
 def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) -> GatewayError:

@@ -23,6 +23,7 @@ from typing import Annotated, Any, TypeVar, get_args
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from agentworld_client.redaction import redact_urls
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat, NotAvailable, TimedOut
@@ -73,6 +74,16 @@ class Command(TyperCommand):
 
 class Group(TyperGroup):
     """Commands that are listed with whole sentences, however narrow the terminal."""
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run a command. A usage error quotes the misplaced word, which may be a link with its secret."""
+        try:
+            return super().invoke(ctx)
+        except Exception as error:
+            # The class of usage errors is in click or in a private module of typer, depending on the version of typer.
+            if getattr(error, "exit_code", None) == USAGE and hasattr(error, "message"):
+                error.message = redact_urls(error.message)
+            raise
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Writes a row for each command."""

@@ -13,6 +13,7 @@ from rich.console import Console
 from rich.text import Text
 
 from agentworld_client.clock import moment_text
+from agentworld_client.redaction import redact_urls
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
 from agentworld_core.terminal import visible
@@ -73,8 +74,6 @@ def _aligned(rows: Sequence[Sequence[Text]]) -> Text:
 
 def print_error(error: AgentWorldError, output: Output) -> None:
     """Print an error on standard error as one sentence or as JSON, without the secrets that URLs may contain."""
-    from agentworld_client.errors import redact_urls
-
     if output == Output.json:  # or that of a command with forms of its own
         document = {
             name: redact_urls(part) if isinstance(part, str) else part for name, part in error.as_dict().items()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 from typer.testing import CliRunner
 
-from agentworld_client.errors import without_credentials
+from agentworld_client.redaction import without_credentials
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import app
 from agentworld_node.cli.output import Output, print_error
@@ -37,3 +40,27 @@ def test_every_part_of_an_error_is_redacted_and_the_rest_stays(output, capsys) -
 def test_every_address_of_a_list_is_redacted() -> None:
     shown = without_credentials(f"{WITH_PASSWORD},{LINK},{WITH_PASSWORD}")
     assert shown == "http://127.0.0.1:1,https://127.0.0.1:1/invite/…,http://127.0.0.1:1"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [[LINK], ["version", LINK], ["governance", LINK], ["verify", "--to", WITH_PASSWORD], ["version", "-o", LINK]],
+    ids=["as command", "extra argument", "as subcommand", "as number", "as choice"],
+)
+def test_a_usage_error_hides_the_secret_of_a_misplaced_address(words) -> None:
+    result = CliRunner().invoke(app, words)
+    assert (result.exit_code, "127.0.0.1:1" in result.stderr) == (2, True)
+    assert "SECRET" not in result.stderr
+
+
+@pytest.mark.slow
+def test_an_error_can_be_printed_by_a_python_without_ssl() -> None:
+    program = """
+import sys
+sys.modules["_ssl"] = None
+from agentworld_node.cli.guard import guarded
+guarded(lambda: __import__("ssl"))
+"""
+    words = [sys.executable, "-c", program]
+    ended = subprocess.run(words, check=False, capture_output=True, text=True, timeout=120)
+    assert ("was built without OpenSSL" in ended.stderr, "Traceback" in ended.stderr) == (True, False)
