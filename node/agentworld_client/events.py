@@ -6,7 +6,7 @@ import functools
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from agentworld_client.columns import as_fields, merge_columns
+from agentworld_client.columns import RowParts, as_fields, merge_columns
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
@@ -50,20 +50,20 @@ class Event:
 
 def rows_of(block: Mapping[str, Any], kinds: Collection[str]) -> list[dict[str, Any]]:
     """Returns the events of a block that are of some kinds as rows of a table: height, time, name, and what is said."""
-    return build_table([block], kinds)
+    return build_table(row_parts_of(block, kinds))
 
 
-def build_table(blocks: Iterable[Mapping[str, Any]], kinds: Collection[str]) -> list[dict[str, Any]]:
-    """Return one row for each event of these kinds, with ``height``, ``time_ms``, ``event`` and the event's fields.
-
-    If a field has one of these three names, the hidden column is added with the prefix ``world_``.
-    """
-    parts = (
+def row_parts_of(block: Mapping[str, Any], kinds: Collection[str]) -> list[RowParts]:
+    """Return the columns ``height``, ``time_ms`` and ``event``, and the fields, of each event of these kinds."""
+    return [
         ({"height": event.height, "time_ms": block["timestamp_ms"], "event": event.name}, as_fields(event.data))
-        for block in blocks
         for event in map(Event.from_json, block["events"])
         if event.is_one_of(kinds)
-    )
+    ]
+
+
+def build_table(parts: Iterable[RowParts]) -> list[dict[str, Any]]:
+    """Return one flat row for each event. If a field hides a column, that is added with the prefix ``world_``."""
     return merge_columns(parts, prefix="world_")
 
 

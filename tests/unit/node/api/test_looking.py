@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 import shutil
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -249,6 +250,26 @@ async def test_events_are_rows_of_a_table(http: Http, monkeypatch: pytest.Monkey
             (height, "agent.moved", [height, 0]) for height in (2, 3, 4)
         ]
         assert await client.table(["agent.moved", "object.*"], start=3, to=3) == rows[1:2]
+
+
+@pytest.mark.slow
+async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Block(dict):
+        """A plain dict cannot be referenced weakly."""
+
+    await walk(http, 5)
+    read_blocks, references, alive = GatewayClient._blocks_with, [], []
+
+    async def watched(*arguments: Any):
+        async for document in read_blocks(*arguments):
+            alive.append(sum(reference() is not None for reference in references))
+            references.append(weakref.ref(block := Block(document)))
+            yield block
+
+    monkeypatch.setattr(GatewayClient, "_blocks_with", watched)
+    async with GatewayClient(http.url) as client:
+        assert len(await client.table("agent.moved")) == 4
+    assert max(alive) == 1
 
 
 async def test_a_client_follows_gateways_that_know_no_end_of_a_stream(
