@@ -13,6 +13,15 @@ def visible(text: str) -> str:
     return _CONTROLS.sub(_written_out, text)
 
 
+def printable(text: str) -> str:
+    """Escape a text so that it stays on one line and hides nothing.
+
+    Unlike ``visible``, this also escapes line breaks, tabs and zero-width characters. With these, a document could
+    forge a line of a signing prompt, or make two names look the same.
+    """
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
 def _written_out(found: re.Match[str]) -> str:
     code = ord(found[0])
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"

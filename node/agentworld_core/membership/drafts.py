@@ -21,6 +21,7 @@ from agentworld_core.membership.directory import check_proposal, governance_chan
 from agentworld_core.membership.parties import check_shares, governance_keys, key_names
 from agentworld_core.messages import Directory, Genesis, KeyEntry, KeySignature, Revocation
 from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, unsigned_id, verify_bytes
+from agentworld_core.terminal import printable
 
 WAITS_MS = 14 * 24 * 3_600_000
 """So long a document of a shared world waits for signatures; nothing else takes one back."""
@@ -267,11 +268,6 @@ def _apart(lacks: Sequence[Lack]) -> list[Lack]:
         if count > 0 and not any(one.count >= count and all(key in rest for key in one.keys) for one in found):
             found.append(Lack(count, rest))
     return found
-
-
-def printable(text: str) -> str:
-    """Escape line breaks and control characters, with which a document could forge lines of a prompt."""
-    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
 
 
 def _signed_names(draft: Draft) -> dict[str, str]:

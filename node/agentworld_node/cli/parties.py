@@ -30,11 +30,12 @@ from agentworld_core.manifests.resources import GROUP, World
 from agentworld_core.membership.addresses import check_address, is_loopback
 from agentworld_core.membership.cards import Card, Invitation, read_invitation
 from agentworld_core.membership.directory import governance_of, is_shared
-from agentworld_core.membership.drafts import Draft, bare, printable, read_draft, same_document
+from agentworld_core.membership.drafts import Draft, bare, read_draft, same_document
 from agentworld_core.membership.parties import address_of, governance_keys, loopback_warnings, parties, risks
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_shared, shared_genesis
+from agentworld_core.terminal import printable
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Data, Gateway, OutputOption, app, command
 from agentworld_node.cli.commands import print_line
 from agentworld_node.cli.local import default_base, local_worlds, remember, words_for

@@ -18,9 +18,10 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ledger.first_state import first_state
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
-from agentworld_core.membership.drafts import Draft, printable
+from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import key_names, loopback_warnings, risks
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
+from agentworld_core.terminal import printable
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.directories import differences
 from agentworld_node.cli.local import local_worlds
