@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import math
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,14 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.signatures import Signatures, parameters_in, refused
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
-_WORDS = {float: "a number", bytes: "bytes", tuple: "a list", **{kind: says for kind, says, *_ in TYPES.values()}}
+_WORDS = {
+    type(None): "null",
+    float: "a number",
+    bytes: "bytes",
+    tuple: "a list",
+    **{kind: says for kind, says, *_ in TYPES.values()},
+}
+_SCALARS: dict[str, type] = {kind.__name__: kind for kind in (bool, int, float, str, bytes)} | {"None": type(None)}
 _JSON_WORDS = {"true": "True", "false": "False", "null": "None"}
 
 
@@ -55,7 +62,7 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
 def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
     lines, tree = _parsed(path, source)
     given = Counter(node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store)
-    for name, (old, annotation) in reversed(parameters_in(tree).items()):  # so that the places of the others stay
+    for name, (old, declared) in reversed(parameters_in(tree).items()):  # so that the places of the others stay
         if name not in values:
             continue
         if given[name] > 1:
@@ -64,11 +71,12 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
             default = ast.literal_eval(old)
         except (ValueError, TypeError):
             raise refused(path.name, old.lineno, f"{name} is computed", "write its value out, to set it") from None
+        annotation = _without_final(declared)
         schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
         value, field = values[name], f"{name} of {path.name}"
-        # JSON Schema for payloads has no floats, so only the annotation shows that RATE: float = 1 also takes 0.5.
-        takes_floats = annotation is not None and ast.unparse(annotation) == "float" and type(default) is int
-        new = repr(_checked(value, default, schema, field, takes_floats=takes_floats))
+        # Schemas have neither floats nor unions, so only the annotation shows that RATE: float | None = 1 takes 0.5.
+        types = [] if schema or annotation is None else _scalar_types(annotation)
+        new = repr(_checked(value, default, field, schema=schema, types=types))
         if new != repr(default):  # else it is the same module
             first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
             lines[first : last + 1] = [
@@ -90,26 +98,61 @@ def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
         raise refused(path.name, line, says, "correct the line") from None
 
 
-def _checked(value: Any, default: object, schema: Mapping[str, Any], field: str, *, takes_floats: bool) -> object:
-    """Return a value that fits the annotation of a parameter, or else has the type of its default."""
-    readings = _find_readings(str(value), default, schema) if isinstance(value, Typed) else [value]
+def _generic_name(annotation: ast.Subscript) -> str:
+    return ast.unparse(annotation.value).removeprefix("typing.")
+
+
+def _without_final(annotation: ast.expr | None) -> ast.expr | None:
+    if isinstance(annotation, ast.Subscript) and _generic_name(annotation) == "Final":
+        return annotation.slice
+    return annotation
+
+
+def _scalar_types(annotation: ast.expr) -> list[type]:
+    """Return the types of an annotation such as ``float | None``, or an empty list unless all of them are scalars."""
+    if isinstance(annotation, ast.BinOp):
+        members = [annotation.left, annotation.right]
+    elif isinstance(annotation, ast.Tuple):
+        members = annotation.elts
+    elif isinstance(annotation, ast.Subscript) and _generic_name(annotation) == "Union":
+        members = [annotation.slice]
+    elif isinstance(annotation, ast.Subscript) and _generic_name(annotation) == "Optional":
+        members = [annotation.slice, ast.Constant(None)]
+    else:
+        name = ast.unparse(annotation)
+        return [_SCALARS[name]] if name in _SCALARS else []
+    groups = [_scalar_types(member) for member in members]
+    return [kind for group in groups for kind in group] if all(groups) else []
+
+
+def _checked(value: Any, default: object, field: str, *, schema: Mapping[str, Any], types: Sequence[type]) -> object:
+    """Return a value that fits the schema or the types of a parameter, or else has the type of its default."""
+    is_optional = fits(schema, None) if schema else type(None) in types
+    readings = _find_readings(str(value), default, is_optional=is_optional) if isinstance(value, Typed) else [value]
     for reading in readings:
         plain = _plain(reading, field)
         if (type(default), type(plain)) in ((float, int), (list, tuple), (tuple, list)):
             plain = type(default)(plain)  # type: ignore[call-arg]
-        if schema and fits(schema, plain):
+        is_valid = fits(schema, plain) if schema else _has_type(plain, default, types)
+        if is_valid:
             return plain
-        if not schema and (default is None or type(plain) is type(default) or (takes_floats and type(plain) is float)):
-            return plain
-    expected = meaning(schema) if schema else _WORDS.get(float if takes_floats else type(default), "left as it is")
+    words = [_WORDS.get(kind, "left as it is") for kind in types or [type(default)]]
+    expected = meaning(schema) if schema else " or ".join(words)
     # Text with several readings is shown as it was typed, not as the result of one guess.
     shown = str(value) if len(readings) > 1 else repr(_plain(readings[0], field))
     raise InvalidField(f"must be {expected}, not {shown[:80]}", field=field)
 
 
-def _find_readings(text: str, default: object, schema: Mapping[str, Any]) -> list[object]:
+def _has_type(value: object, default: object, types: Sequence[type]) -> bool:
+    """Return whether a value has one of these types or that of the default. ``NAME = None`` alone takes any value."""
+    if not types and default is None:
+        return True
+    return type(value) in (*types, type(default)) or (type(value) is int and float in types)
+
+
+def _find_readings(text: str, default: object, *, is_optional: bool) -> list[object]:
     """Return the values that command-line text can stand for, the preferred one first."""
-    if text in ("None", "null") and schema and fits(schema, None):
+    if text in ("None", "null") and is_optional:
         return [None]
     literals: list[object] = []
     with suppress(SyntaxError, ValueError, TypeError, RecursionError, MemoryError, InvalidField):

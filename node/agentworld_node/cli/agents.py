@@ -19,7 +19,7 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
 from agentworld_client.conditions import listing
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
-from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient, newest
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
@@ -47,6 +47,7 @@ from agentworld_node.cli.world_view import print_world
 from agentworld_node.input_files import read_file, source_name, typed_text
 from agentworld_node.local.state import WorldState
 
+_INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
 _JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null', re.DOTALL)
 
 
@@ -170,6 +171,8 @@ class _Typed(str):
         is_text = (
             types == "string" or (types == ["string", "null"] and self != "null") or self in schema.get("enum", ())
         )
+        if types in ("integer", ["integer", "null"]) and _INTEGER.fullmatch(self):
+            return int(self)  # JSON has neither leading zeros nor a plus sign
         return str(self) if is_text or not _JSON.fullmatch(self) else _parse_payload(self, name)
 
 
@@ -344,7 +347,7 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
     async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
         try:
             found = await client.status()
-        except (GatewayUnreachable, GatewayError):
+        except GatewayUnreachable:
             # Why a world does not come up is what its supervisor knows while no node answers.
             world = await world_behind(gateway)
             if world is not None and output is not Output.json:

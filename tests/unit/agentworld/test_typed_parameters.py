@@ -39,6 +39,12 @@ def set_value(declaration, text):
         (" = None", "020", "020"),
         (" = None", "20", 20),
         (": float = 1", "0.5", 0.5),
+        (": Final[str | None] = None", "1984", "1984"),
+        (": float | None = 1", "0.5", 0.5),
+        (": float | None = 0.5", "None", None),
+        (": Optional[float] = None", "02", 2),
+        (": int | str = 1", "all", "all"),
+        (": Union[int, str] = 1", "2", 2),
     ],
 )
 def test_the_type_of_the_parameter_decides(declaration, text, value):
@@ -52,6 +58,7 @@ def test_the_type_of_the_parameter_decides(declaration, text, value):
         (" = 10", "", "must be a whole number, not ''"),
         (": Annotated[int, range(11)] = 1", "020", "must be a whole number from 0 to 10, not 020"),
         (": float = 1", "much", "must be a number, not 'much'"),
+        (": float | None = None", "much", "must be a number or null, not 'much'"),
     ],
 )
 def test_an_error_shows_the_value_as_it_was_typed(declaration, text, message):

@@ -49,6 +49,7 @@ def test_submit_takes_fields_and_sends_nothing_when_a_module_would_refuse_one(
     fields = ("to=south", "name=12", "slow=true", 'crew=["a=b"]', "depth=-3", "more=007")
     said = done("submit", *ada, "harbour.sail", *fields)["results"]["harbour"]
     assert said == ["south", "12", True, ["a=b"], -3, {}, "007"]
+    assert done("submit", *ada, "harbour.sail", "to=south", "depth=-020")["results"]["harbour"][4] == -20
     assert done("submit", *ada, "harbour.look", '{"a": "="}', "b=2")["results"]["harbour"] == {"a": "=", "b": 2}
     height = harbour.ledger.chain.height
     for words, says in (
