@@ -132,7 +132,7 @@ def guard(folder: Path, *, files: FileSystem) -> None:
                 try_remove(old)
     for name in _OWN_DIRECTORIES:
         if os.path.lexists(folder / name):
-            # A mount point, or a directory with other files in it, stays for good. One warning about it is enough.
+            # A mount point, or a directory with other files in it, can never be deleted, so we warn only once.
             try_remove(folder / name, recursive=False, quiet=was_guarded)
 
 
@@ -218,6 +218,7 @@ def rows(path: Path, query: str, *values: object) -> Iterator[Any]:
 
     In the query, ``key`` turns the text of a hash into its bytes.
     """
+    path = path.resolve()  # SQLite keeps its log and its journal beside the target of a symbolic link
     wal, journal = (path.with_name(path.name + suffix) for suffix in ("-wal", "-journal"))
     has_log = wal.exists() and wal.stat().st_size > 0
     # Without locks SQLite keeps in memory what it else writes beside the file.

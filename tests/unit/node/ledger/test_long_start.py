@@ -289,3 +289,18 @@ def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplo
     for _ in range(2):
         DataFolder.open(legacy).close()
     assert caplog.text.count("cannot delete") == 1
+
+
+def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -> None:
+    """SQLite keeps the log beside the target of a link. After a crash, the newest rows are only there."""
+    link, target = tmp_path / former.PINS, tmp_path / "other-disk" / former.PINS
+    target.parent.mkdir()
+    running = tmp_path / "running.sqlite"
+    with contextlib.closing(sqlite3.connect(running, isolation_level=None)) as connection:
+        connection.executescript(
+            "CREATE TABLE pins (hash); PRAGMA journal_mode=WAL; INSERT INTO pins VALUES ('newest');"
+        )
+        for suffix in ("", "-wal"):
+            shutil.copy(f"{running}{suffix}", f"{target}{suffix}")
+    link.symlink_to(target)
+    assert list(former.rows(link, "SELECT hash FROM pins")) == [("newest",)]
