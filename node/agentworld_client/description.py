@@ -69,6 +69,14 @@ def _schemas(said: Value) -> dict[str, dict[str, Any]]:
     return found
 
 
+def find_undeclared_tables(module: Mapping[str, Any], tables: Iterable[str]) -> list[str]:
+    """Return the tables that a module's description does not list, or none if its list may be incomplete."""
+    declared = module.get("rows")
+    if not isinstance(declared, list) or module.get("more_rows"):
+        return []
+    return [table for table in tables if table not in declared]
+
+
 def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: dict[str, Value]) -> str:
     """Returns the sentence with which a module would refuse a payload, as far as the description says so."""
     if description is None:

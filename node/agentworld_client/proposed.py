@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from agentworld_client.description import described_by, field_text
+from agentworld_client.description import described_by, field_text, find_undeclared_tables
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governor import read_record
@@ -37,7 +37,9 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
             for part in ("action", "event"):
                 changed = _differences(part, old.get(f"{part}s", {}), new.get(f"{part}s", {}))
                 lines += [f"{module_id}: {line}" for line in changed]
-            for table in _find_dropped_tables(old, new):
+            # A renamed table starts empty, which is easy to miss.
+            old_tables = old["rows"] if isinstance(old.get("rows"), list) else []
+            for table in find_undeclared_tables(new, old_tables):
                 lines.append(f"{module_id}: the table {table} is no longer used; its rows stay in the state")
     return lines
 
@@ -53,14 +55,6 @@ async def _said(client: GatewayClient, module_id: str, version: str, changes: Ch
     manifest = parse_manifest(record.manifest)
     said: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][module_id]
     return said
-
-
-def _find_dropped_tables(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
-    """Return the tables that only the old version declares. A renamed table starts empty, which is easy to miss."""
-    before, after = old.get("rows"), new.get("rows")
-    if not isinstance(before, list) or not isinstance(after, list) or new.get("more_rows"):
-        return []
-    return [table for table in before if table not in after]
 
 
 def _differences(what: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:

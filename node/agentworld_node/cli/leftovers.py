@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from agentworld import MIGRATIONS_TABLE
-from agentworld_client.description import described_by
+from agentworld_client.description import described_by, find_undeclared_tables
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governor import read_record
 from agentworld_core.dataclass import dataclass
@@ -45,10 +45,8 @@ async def find_unused_tables(client: GatewayClient, module: ModuleFile) -> dict[
     """Return the row counts of the tables that a module has in the world, but no longer declares."""
     manifest = parse_manifest(module.manifest)
     description = described_by([(manifest, module.code)])["modules"][manifest.module_id]
-    if not isinstance(description.get("rows"), list) or description.get("more_rows"):
-        return {}
     prefix = f"rows/{manifest.module_id}/"
     counts = {
         entry["key"].removeprefix(prefix): entry["value"]["count"] for entry in await client.state_entries(prefix)
     }
-    return {table: count for table, count in counts.items() if table not in (*description["rows"], MIGRATIONS_TABLE)}
+    return {table: counts[table] for table in find_undeclared_tables(description, counts) if table != MIGRATIONS_TABLE}
