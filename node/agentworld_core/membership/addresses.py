@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Collection
 
 from agentworld_core.errors import InvalidField
 
@@ -14,6 +15,8 @@ ADDRESS_PATTERN = (
 # An address is stored in a label of the membership directory, which has at most 256 characters.
 MAX_ADDRESS = 240
 _HOST_LABEL = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9]{0,61}[A-Za-z0-9])?")
+_LOOPBACK_NAMES = ("localhost.localdomain", "ip6-localhost", "ip6-loopback")
+_THIS_NETWORK = ipaddress.IPv4Network("0.0.0.0/8")
 _BROADCAST = ipaddress.IPv4Address("255.255.255.255")
 
 
@@ -37,6 +40,8 @@ def address_problem(address: str) -> str:
         return "" if all(map(_HOST_LABEL.fullmatch, labels)) else "is not a valid host name"
     if ip.is_unspecified:
         return "is a wildcard address, which is only for listening"
+    if ip in _THIS_NETWORK:
+        return "is a reserved address"
     if ip.is_multicast or ip == _BROADCAST:
         return "is a multicast or broadcast address"
     if isinstance(ip, ipaddress.IPv6Address) and ip.is_link_local:
@@ -48,7 +53,23 @@ def is_loopback(address: str) -> bool:
     """Return whether the address leads every machine to itself."""
     host = address.rpartition(":")[0].lower()
     ip = _parse_ip(host)
-    return host.rpartition(".")[2] == "localhost" if ip is None else ip.is_loopback
+    if ip is None:
+        return host.rpartition(".")[2] == "localhost" or host in _LOOPBACK_NAMES
+    return ip.is_loopback
+
+
+def scope_problem(address: str, addresses: Collection[str]) -> str:
+    """Return why the owners of the other addresses probably cannot dial a valid address, or an empty string.
+
+    A world may run on one machine or in one private network, so such an address alone is no mistake.
+    """
+    if is_loopback(address):
+        is_mixed = not all(map(is_loopback, addresses))
+        return f"the loopback address {address}, which other machines cannot dial" if is_mixed else ""
+    ip, *others = (_parse_ip(item.rpartition(":")[0]) for item in (address, *addresses))
+    if ip is not None and not ip.is_global and any(other is not None and other.is_global for other in others):
+        return f"the private address {address}, which parties outside its network cannot dial"
+    return ""
 
 
 def _parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

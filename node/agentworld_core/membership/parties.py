@@ -12,7 +12,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_core.membership.addresses import ADDRESS_PATTERN, address_problem, is_loopback
+from agentworld_core.membership.addresses import ADDRESS_PATTERN, address_problem, scope_problem
 from agentworld_core.membership.directory import (
     CRASH,
     GOVERNED_BY,
@@ -45,6 +45,11 @@ def address_of(member: Member) -> str:
     """Returns where others dial a member; empty for one that only dials them, or that names no address."""
     address = label_of(member, _REACHED_AT)
     return address if re.fullmatch(ADDRESS_PATTERN, address) else ""
+
+
+def addresses_of(directory: Directory) -> dict[str, str]:
+    """Return the address of each member that has one, by member ID."""
+    return {member.member_id: address for member in directory.members if (address := address_of(member))}
 
 
 def labelled(member: Member, *, governance: str, address: str) -> Member:
@@ -115,26 +120,41 @@ def risks(directory: Directory) -> Iterator[str]:
         if len(found) < ENOUGH_PARTIES:
             remedy = f"take in {'a fourth party' if len(found) == 3 else 'two more parties'}, if only as witness"
         yield f"the world stops while {' or '.join(needed)} is away, or wants it to: {remedy}"
-    addresses = [address for member in directory.members if (address := address_of(member))]
+    addresses = list(addresses_of(directory).values())
     if twice := next((address for address in addresses if addresses.count(address) > 1), None):
         yield f"several validators have the address {twice}, where one at most is reached: give each its own"
-    for member in directory.members:
-        if (address := address_of(member)) and (problem := address_problem(address)):
-            yield f"{member.member_id} cannot be reached at {address}, which {problem}: give it another address"
+    yield from _invalid_addresses(addresses_of(directory)).values()
     if found and directory.fault_model == CRASH:
         yield f"with the fault model {CRASH} one party that lies can have two blocks decided at one height"
     if found and directory.governance_threshold >= len(directory.governance):
         yield "all parties must sign: if one loses its governance key or refuses, the members never change again"
 
 
-def loopback_warnings(directory: Directory) -> Iterator[str]:
-    """Yield a warning for each loopback address, unless all addresses are: such a world runs on one machine."""
-    addresses = {member.member_id: address for member in directory.members if (address := address_of(member))}
-    if all(map(is_loopback, addresses.values())):
-        return
-    for member_id, address in addresses.items():
-        if is_loopback(address):
-            yield f"{member_id} has the loopback address {address}, which other machines cannot dial"
+def address_scope_warnings(directory: Directory) -> Iterator[str]:
+    """Yield a warning for each loopback or private address that some other members probably cannot dial."""
+    yield from _local_addresses(addresses_of(directory)).values()
+
+
+def address_warnings(addresses: Mapping[str, str]) -> dict[str, str]:
+    """Return a warning for each member whose address is invalid or too local. Both maps go by member ID."""
+    return _local_addresses(addresses) | _invalid_addresses(addresses)
+
+
+def _invalid_addresses(addresses: Mapping[str, str]) -> dict[str, str]:
+    return {
+        member_id: f"{member_id} cannot be reached at {address}, which {problem}: give it another address"
+        for member_id, address in addresses.items()
+        if (problem := address_problem(address))
+    }
+
+
+def _local_addresses(addresses: Mapping[str, str]) -> dict[str, str]:
+    valid = {member_id: address for member_id, address in addresses.items() if not address_problem(address)}
+    return {
+        member_id: f"{member_id} has {problem}"
+        for member_id, address in valid.items()
+        if (problem := scope_problem(address, valid.values()))
+    }
 
 
 def without(current: Directory, names: Collection[str]) -> DirectoryChanges:

@@ -64,6 +64,7 @@ from agentworld_node.cli.repeats import Repeats
 from agentworld_node.cli.script_hints import example_of, start_of
 from agentworld_node.cli.sharing import Share, invite
 from agentworld_node.cli.worlds import clear_world, log_to, migration_notices, small_world
+from agentworld_node.interpreter import check_interpreter
 from agentworld_node.local.home import WorldFolder, last_port
 from agentworld_node.local.manifests import Reading
 from agentworld_node.local.processes import is_free
@@ -209,6 +210,7 @@ async def _own_world(
 
     ``options`` are those of the command that it names in the end, to go on with.
     """
+    check_interpreter()
     name = _name_of(files[0])
     known = local_world(folder)
     reading = small_world(name, gateway={"replicas": 0}) if known is None else Reading((), ())
@@ -312,7 +314,7 @@ class _Workshop:
                 await self._take(source)
                 source.was_tried = True
             elif source.saves.has_gone:
-                says = f"{source.file} is gone or empty; the rules that it had stay in force until it has new ones"
+                says = f"{source.file} is gone or empty; its rules stay active until it has new ones"
                 _say(self._output, {"file": str(source.file), "gone": True}, says)
                 source.was_tried = True
         module_ids = {source.module_id for source in sources}

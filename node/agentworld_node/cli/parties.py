@@ -31,7 +31,7 @@ from agentworld_core.membership.addresses import check_address, is_loopback
 from agentworld_core.membership.cards import Card, Invitation, read_invitation
 from agentworld_core.membership.directory import governance_of, is_shared
 from agentworld_core.membership.drafts import Draft, bare, read_draft, same_document
-from agentworld_core.membership.parties import address_of, governance_keys, loopback_warnings, parties, risks
+from agentworld_core.membership.parties import address_of, address_scope_warnings, governance_keys, parties, risks
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_shared, shared_genesis
@@ -235,6 +235,7 @@ def join(
             file = _write_card(party.card())
             _say(
                 f"You vote once you are admitted. Send {file} to any party, for `agentworld governance prepare admit`."
+                " If you were admitted before and have restored your keys, skip this."
             )
     return up(data=party.home.folder, port=port, detach=detach, output=output)
 
@@ -367,6 +368,9 @@ def _is_founder(party: Party, draft: Draft) -> bool:
     """True when a genesis has this party; InvalidField when one that is to be signed has its name with other keys."""
     name, own = party.topology.party, party.card().members
     listed = parties(cast("Genesis", draft.document).directory).get(name, ())
+    # A founder that returns after a lost disk may have rotated its keys since the genesis. Its peer ID is the same.
+    if draft.is_final and {member.peer_id for member in listed} & {member.peer_id for member in own}:
+        return True
     keys = [[(one.member_id, one.peer_id, one.keys, governance_of(one)) for one in item] for item in (listed, own)]
     if listed and keys[0] != keys[1]:
         says = f"{name} is a founder with other keys than those here"
@@ -424,7 +428,7 @@ def _explain(draft: Draft, votes: EarlyVotes | None = None) -> None:
         _say("Anybody can choose a name or list a card. Only a signature or a vote shows that a key's owner took part.")
     for label, description in describe_genesis_content(genesis):
         _say(printable(f"  {label}: {description}"))
-    for risk in (*risks(directory), *loopback_warnings(directory)):
+    for risk in (*risks(directory), *address_scope_warnings(directory)):
         _say(printable(f"warning: {risk}"))
 
 

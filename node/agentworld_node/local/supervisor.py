@@ -29,13 +29,13 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
 from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import address_warnings, addresses_of
 from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, manifest_of, split_modules
 from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.membership import plan_revocations
 from agentworld_node.api.limits import server_log
 from agentworld_node.api.requests import Handler, errors_as_json, json_of
-from agentworld_node.interpreter import check_interpreter
 from agentworld_node.local.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
 from agentworld_node.local.driver import WorldDriver
 from agentworld_node.local.fleet import Fleet
@@ -117,7 +117,6 @@ class Supervisor:
         ``config_maps`` are those in which the World may have modules to begin with. ``ready`` is called once when the
         world has its genesis and its processes are about to start.
         """
-        check_interpreter()
         # Of a world whose folder was deleted under it: its ports are free again when it has ended.
         await end_supervisors(orphans(self._home.folder))
         self._home.prepare()
@@ -277,6 +276,7 @@ class Supervisor:
         lines = [line for item in given for line in unsupported_fields(item.resource)]
         if any(isinstance(item.resource, World) for item in given):
             lines += [f"{item.reason}: {item.message}" for item in about_manifests(declared.topology(), genesis)]
+            lines += self._warn_of_addresses(declared.topology())
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
             lines += [f"module {item['path']}: {item['message']}" for item in doubtful_kinds(modules)]
         if genesis and declared.world.spec.network.speaks_libp2p(genesis.parameters.rules) and (how := libp2p_notice()):
@@ -288,6 +288,13 @@ class Supervisor:
             unknown = plan_revocations(keys, self._directory, self._home.signed().revocations, made=made).unknown
             lines += [f"{reasons.UNKNOWN_KEY}: {no_such_key(unknown)}"] if unknown else []
         return tuple(lines)
+
+    def _warn_of_addresses(self, topology: Topology) -> list[str]:
+        """Return a warning for each address in ``spec.join.addresses`` that the other parties cannot dial."""
+        own = {node.node_id: node.address for node in topology.members if node.address}
+        listed = {} if self._directory is None else addresses_of(self._directory)
+        warnings = address_warnings(listed | own)
+        return [warnings[node_id] for node_id in own if node_id in warnings]
 
     def _new_fleet(self, declared: DesiredState) -> Fleet:
         port, last = self._port, last_port(self._home.folder, declared.world.name)

@@ -9,9 +9,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from agentworld_core.errors import Unsupported
-from agentworld_node.local.supervisor import Supervisor
+from agentworld_node.cli.app import FAILED, app
+from agentworld_node.interpreter import check_interpreter
+from agentworld_node.local.home import WorldFolder
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.storage.world_file import WorldFile
 
@@ -30,19 +33,29 @@ def test_no_file_is_opened_with_an_old_sqlite(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("rhel_8")
-async def test_no_world_is_created_with_an_old_sqlite(tmp_path: Path) -> None:
-    with pytest.raises(Unsupported, match=r"SQLite 3\.26\.0.*3\.34"):
-        await Supervisor(tmp_path / "world", port=0).run([])
-    assert not (tmp_path / "world").exists()
+@pytest.mark.parametrize("command", [("up",), ("up", "--detach"), ("dev", "rules.py")])
+def test_no_world_is_created_with_an_old_sqlite(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
+        monkeypatch.delenv(name, raising=False)
+    # Without the check, these commands would create the directory and then run a world for ever.
+    monkeypatch.setattr(WorldFolder, "prepare", lambda _self: pytest.fail("the data directory was created"))
+    (tmp_path / "rules.py").touch()
+    result = CliRunner().invoke(app, command)
+    assert result.exit_code == FAILED
+    assert "SQLite 3.26.0, but nodes need 3.34" in " ".join(result.output.split())
 
 
-async def test_no_world_is_created_without_tls_1_3(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_1_3_is_required(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ssl, "HAS_TLSv1_3", False)
     with pytest.raises(Unsupported, match=r"TLS 1\.3"):
-        await Supervisor(tmp_path / "world", port=0).run([])
+        check_interpreter()
 
 
-async def test_no_world_is_created_without_the_json_functions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_json_functions_are_required(monkeypatch: pytest.MonkeyPatch) -> None:
     connect = sqlite3.connect
 
     def connect_without_json(name: str) -> sqlite3.Connection:
@@ -52,7 +65,7 @@ async def test_no_world_is_created_without_the_json_functions(tmp_path: Path, mo
 
     monkeypatch.setattr(sqlite3, "connect", connect_without_json)
     with pytest.raises(Unsupported, match="JSON"):
-        await Supervisor(tmp_path / "world", port=0).run([])
+        check_interpreter()
 
 
 def test_a_rejected_statement_is_not_blamed_on_the_disk(tmp_path: Path) -> None:

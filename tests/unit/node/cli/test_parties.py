@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 import shutil
 import textwrap
 from pathlib import Path
@@ -19,7 +20,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership import cards
 from agentworld_core.membership.cards import Invitation, read_card, read_invitation
-from agentworld_core.membership.drafts import bare, read_draft
+from agentworld_core.membership.drafts import Draft, bare, read_draft
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.signing import given_card
 from agentworld_node.local import founding
@@ -63,7 +64,7 @@ def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() ->
     [
         *("ada.example", "http://ada.example:4001", "ada.example:70000", "::1:4001", "ada..example:4001"),
         *("0.0.0.0:4001", "[::]:4001", "[::ffff:0.0.0.0]:4001", "224.0.0.1:4001", "255.255.255.255:4001"),
-        *("198.18.0.256:4001", "198.18.1:4001", "[fe80::1]:4001", "[1:2]:4001"),
+        *("198.18.0.256:4001", "198.18.1:4001", "[fe80::1]:4001", "[1:2]:4001", "0.0.0.1:4001"),
     ],
 )
 def test_a_wrong_address_makes_nothing(address: str, tmp_path: Path) -> None:
@@ -78,6 +79,25 @@ def test_a_loopback_address_gets_a_warning(tmp_path: Path, monkeypatch: pytest.M
     assert "warning" not in run("card", "bo", "--address", "bo.example:4001").output
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
     assert "warning: ada-0 has the loopback address" in run("found", "shared", "ada.card", "bo.card").output
+
+
+@pytest.mark.parametrize(
+    ("address", "other", "warning"),
+    [
+        ("192.168.1.5:4001", "1.2.3.4:4001", "ada-0 has the private address"),
+        ("169.254.1.5:4001", "[2600::1]:4001", "ada-0 has the private address"),
+        ("localhost.localdomain:4001", "bo.example:4001", "ada-0 has the loopback address"),
+        ("192.168.1.5:4001", "10.0.0.2:4001", ""),
+        ("192.168.1.5:4001", "bo.example:4001", ""),
+    ],
+)
+def test_an_address_that_another_founder_cannot_dial_gets_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, address: str, other: str, warning: str
+) -> None:
+    texts = [card("ada", "--address", address)["card"], card("bo", "--address", other)["card"]]
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))  # `found` only writes the genesis, and dials nothing
+    output = run("found", "shared", *texts).output
+    assert re.findall(r"\S+ has the \w+ address", output) == ([warning] if warning else [])
 
 
 def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path) -> None:
@@ -181,6 +201,27 @@ def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
         again = Invitation(world_id="aurora", genesis_hash=pinned, peers=[f"127.0.0.1:{free_port()}"]).text()
         assert "agentworld up ada" in refused("join", f"\u201cagentworld join {again}\u201d")
     assert [folder.name for folder in (tmp_path / "home" / "agentworld").glob("[!.]*")] == ["ada"]
+
+
+@pytest.mark.parametrize("has_own_keys", [True, False])
+def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_own_keys: bool
+) -> None:
+    shared = Shared(tmp_path / "lost")
+    for key in ("di-0", "di-governance"):
+        shared["di"].home.make_key(key, 2, asked=2)
+    if has_own_keys:
+        shutil.copytree(shared["di"].home.folder / "keys", tmp_path / "home" / "agentworld" / "di" / "keys")
+
+    async def answer_with_genesis(*_arguments: object) -> Draft:
+        return Draft(document=shared.genesis)
+
+    monkeypatch.setattr(founding.Meeting, "ask", answer_with_genesis)
+    monkeypatch.setattr("agentworld_node.cli.parties.up", lambda **_options: None)
+    invitation = Invitation(world_id="aurora", genesis_hash=shared.pinned, peers=[f"127.0.0.1:{free_port()}"])
+    result = run("join", invitation.text(), "--as", "di")
+    assert result.exit_code == 0, result.output
+    assert ("--replace" in result.output, "prepare admit" in result.output) == (not has_own_keys, not has_own_keys)
 
 
 def test_founders_with_one_address_are_warned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

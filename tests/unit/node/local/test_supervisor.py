@@ -8,6 +8,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_node.local.driver import Pass
 from agentworld_node.local.manifests import RefusedManifests, parse_documents
 from agentworld_node.local.supervisor import Supervisor
+from tests.unit.membership.parties import Shared, party
 from tests.unit.node.local.fakes import OneMachine, declared, key, world
 
 
@@ -90,3 +91,16 @@ async def test_where_the_manifests_are_lost_others_take_no_validator_and_no_key_
         with pytest.raises(RefusedManifests, match=told):
             Supervisor(tmp_path).preview(parse_documents([("again.yaml", wrong)]).given)
     Supervisor(tmp_path, port=0).preview(first.items)
+
+
+@pytest.mark.parametrize(
+    ("address", "warning"),
+    [("0.0.0.0:4001", "wildcard address"), ("127.0.0.1:4001", "loopback address"), ("ada.example:4002", "")],
+)
+def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path: Path, address: str, warning: str) -> None:
+    shared = Shared(tmp_path)
+    supervisor = Supervisor(shared["ada"].home.folder)
+    moved = party("ada", join={"genesisHash": shared.pinned, "addresses": [address]})
+    supervisor._declared, supervisor._directory = declared(party("ada", pinned=shared.pinned)), shared.genesis.directory
+    notices = supervisor.apply(parse_documents([("world.yaml", moved)]).given, dry_run=True).notices
+    assert [warning in notice for notice in notices if address in notice] == ([True] if warning else [])
