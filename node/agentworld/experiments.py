@@ -46,6 +46,9 @@ def batch_run(
     """
     if executor is not None and number_processes != 1:
         raise ValueError("an executor has its own number of processes: leave number_processes out")
+    if "seed" in parameters and iterations > 1:
+        message = f"the parameter seed is set, so all {iterations} iterations use the same seed; remove one of the two"
+        warn(UserWarning(message), {})
     choices = [
         list(value) if isinstance(value, list | tuple | set | range) else [value] for value in parameters.values()
     ]

@@ -155,3 +155,25 @@ def test_a_fork_warns_if_a_renamed_script_runs_beside_the_old_one(world, tmp_pat
     (tmp_path / "garden2.py").write_text(GARDEN)
     with pytest.warns(UserWarning, match="garden2 handles the same actions as garden, and both will run"):
         world.fork("renamed", [tmp_path / "garden2.py"], strict=True)
+
+
+def test_batch_run_warns_if_a_parameter_makes_its_iterations_identical():
+    def model(seed):
+        return {"twice": 2 * seed}
+
+    assert [row["twice"] for row in batch_run(model, {"seed": [3, 4]})] == [6, 8]
+    with pytest.warns(UserWarning, match="all 2 iterations use the same seed"):
+        assert [row["twice"] for row in batch_run(model, {"seed": 3}, iterations=2)] == [6, 6]
+
+
+@pytest.mark.parametrize("ms", [1000, 1000.0, np.int64(1000), np.float64(1000)], ids=repr)
+def test_a_step_takes_any_whole_number_of_milliseconds(ms):
+    world = World()
+    world.step(ms=ms)
+    assert world.time_ms == BEGINNING_MS + 1000
+
+
+@pytest.mark.parametrize("ms", [-5, 0.5, float("nan"), float("inf"), "5", None], ids=repr)
+def test_a_step_names_its_argument_if_it_is_not_a_whole_number_of_milliseconds(ms):
+    with pytest.raises(InvalidField, match=r"^ms: must be a whole number of milliseconds"):
+        World().step(ms=ms)
