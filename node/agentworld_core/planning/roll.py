@@ -22,6 +22,9 @@ TURNS = 3
 _TURN_MS = 600_000
 """After this time without a word a turn is over: the World is gone, or somebody else looks after it."""
 
+_STUCK_MS = 600_000
+"""A rollout that has replaced no pod for this long is stuck."""
+
 PARTY_TURN_MS = 120_000
 _TO_BEGIN_MS = 30_000
 """Each party of a shared world has a turn by the clock, and begins only early in it. Clocks differ by 60 s at most, so
@@ -139,11 +142,33 @@ def _who_has_not_met(nodes: Sequence[RollNode], first: RollNode) -> str:
     return ""
 
 
+@dataclass(kw_only=True)
+class _Turn:
+    """The turn of one World. ``outdated`` has not changed since ``progress_ms``."""
+
+    seen_ms: int
+    progress_ms: int
+    outdated: tuple[str, ...] = ()
+    image_failed_ms: int | None = None
+
+    def is_stuck(self, now_ms: int) -> bool:
+        return now_ms - self.progress_ms >= _STUCK_MS
+
+    def is_released(self, now_ms: int) -> bool:
+        # A failure is remembered for a while, because a pod that is being tried again shows none for a moment.
+        image_fails = self.image_failed_ms is not None and now_ms - self.image_failed_ms < _STUCK_MS
+        return self.is_stuck(now_ms) and not image_fails
+
+
 class Turns:
-    """Whose pods are replaced now for another default image; when it is lost, the next Worlds that ask begin."""
+    """Limits how many Worlds, named ``namespace/name``, roll to a new default image at the same time.
+
+    A stuck rollout counts towards the limit only if pods with the new image fail in it. That keeps a broken image from
+    reaching every World, while a quota or a missing machine holds up no other World. The turns are kept in memory only.
+    """
 
     def __init__(self) -> None:
-        self._taken: dict[str, int] = {}
+        self._taken: dict[str, _Turn] = {}
 
     @property
     def taken(self) -> list[str]:
@@ -156,11 +181,50 @@ class Turns:
 
     def take(self, world: str, *, now_ms: int) -> bool:
         """Gives a World its turn, or goes on with it; False while it is that of others."""
-        self._taken = {name: seen for name, seen in self._taken.items() if now_ms - seen < _TURN_MS}
-        if world not in self._taken and len(self._taken) >= TURNS:
+        self._taken = {name: turn for name, turn in self._taken.items() if now_ms - turn.seen_ms < _TURN_MS}
+        if world not in self._taken and len(self.ahead_of(world, now_ms=now_ms)) >= TURNS:
             return False
-        self._taken[world] = now_ms
+        self._taken.setdefault(world, _Turn(seen_ms=now_ms, progress_ms=now_ms)).seen_ms = now_ms
         return True
+
+    def ahead_of(self, world: str, *, now_ms: int) -> list[str]:
+        """Return the rollouts that count towards the limit for a World that asks for a turn.
+
+        The stuck rollouts of another namespace count as one. They may share a cause there, such as a missing pull
+        secret, and one tenant must not block the others.
+        """
+        counted, stuck_namespaces = [], set()
+        for name in self.taken:
+            turn, namespace = self._taken[name], name.partition("/")[0]
+            if turn.is_released(now_ms):
+                continue
+            if turn.is_stuck(now_ms) and namespace != world.partition("/")[0]:
+                if namespace in stuck_namespaces:
+                    continue
+                stuck_namespaces.add(namespace)
+            counted.append(name)
+        return counted
+
+    def is_stuck(self, world: str, *, now_ms: int) -> bool:
+        """Return whether a World has a turn and has replaced no pod for a long time."""
+        return world in self._taken and self._taken[world].is_stuck(now_ms)
+
+    def observe(self, world: str, *, outdated: tuple[str, ...], image_fails: bool, now_ms: int) -> None:
+        """Record the state of a World's rollout, if it has a turn."""
+        turn = self._taken.get(world)
+        if turn is None:
+            return
+        if outdated != turn.outdated:
+            turn.outdated, turn.progress_ms = outdated, now_ms
+        if image_fails:
+            # The turn must not expire, even if the failing pod was the last one to replace.
+            turn.image_failed_ms = turn.seen_ms = now_ms
+
+    def resume(self, world: str, *, now_ms: int) -> bool:
+        """Return whether a World may replace a validator now. If its turn was released, it needs a new one."""
+        if world in self._taken and self._taken[world].is_released(now_ms):
+            self.end(world)
+        return self.take(world, now_ms=now_ms)
 
     def end(self, world: str) -> None:
         """Ends the turn of a World, if it has one."""

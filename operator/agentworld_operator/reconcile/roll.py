@@ -10,13 +10,22 @@ from agentworld_client.conditions import listing
 from agentworld_core.membership.directory import find_member, is_quorum
 from agentworld_core.planning.cluster import NodePlan
 from agentworld_core.planning.roll import RollNode, RollStep, hold_of, next_step, wait_for_others
+from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.facts import WorldFacts
-from agentworld_operator.plan.pod_state import IN_PLACE, claim_of, is_rolling, is_seen, replaces_in_place
+from agentworld_operator.plan.pod_state import IN_PLACE, claim_of, is_rolling, is_seen, pod_facts, replaces_in_place
 from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of, template_hash
 from agentworld_operator.reconcile.canary import canary_trouble, remove_canaries, try_canary
 from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import TEMPLATE_HASH, Object, annotation, is_deleting, name_of
+from agentworld_operator.resources.objects import (
+    COMPONENT_LABEL,
+    TEMPLATE_HASH,
+    Object,
+    annotation,
+    is_deleting,
+    label,
+    name_of,
+)
 from agentworld_operator.resources.status import milliseconds_of
 
 LATER_MS = 10_000
@@ -76,10 +85,15 @@ async def roll(here: Pass, facts: WorldFacts) -> WorldFacts:
             step = RollStep(waits=f"{node.name} {waits}", until_ms=here.now_ms + LATER_MS)
         elif others := _wait_for_parties(facts, node):
             step = others
+        elif _is_late(here, node.name) and not here.context.turns.resume(_key(here), now_ms=here.now_ms):
+            step = RollStep(held=True, waits=_describe_turns(here), until_ms=here.now_ms + TURN_LATER_MS)
         else:
             await here.applier.remove(pod)
             await remove_canaries(here, but=[name for name in facts.outdated if name != node.name])
     outdated = (*_deployments(facts, KEPT), *_deployments(facts, LATE), *facts.outdated)
+    if _hold(here) is None:
+        image_fails = _does_default_image_fail(here, facts)
+        here.context.turns.observe(_key(here), outdated=facts.outdated, image_fails=image_fails, now_ms=here.now_ms)
     return dataclasses.replace(facts, roll=step, outdated=outdated)
 
 
@@ -139,7 +153,41 @@ def _wait_for_turn(here: Pass, nodes: Sequence[RollNode]) -> str:
         return f"{away.name} {away.lacks}"
     if turns.take(key, now_ms=here.now_ms):
         return ""
-    return f"it is the turn of {listing(turns.taken)}: a new default image reaches a few Worlds at a time"
+    return _describe_turns(here)
+
+
+def _describe_turns(here: Pass) -> str:
+    """Return which rollouts of other Worlds this World waits for, and which of them are stuck."""
+    turns = here.context.turns
+    ahead = turns.ahead_of(_key(here), now_ms=here.now_ms)
+    message = f"it is the turn of {listing(ahead)}: a new default image reaches a few Worlds at a time"
+    if stuck := [world for world in ahead if turns.is_stuck(world, now_ms=here.now_ms)]:
+        message += (
+            f". The rollouts of {listing(stuck)} are stuck, because pods with the new image do not get ready there."
+            " Ask the cluster's administrator to check node.image of the chart and the conditions of these Worlds"
+        )
+    return message
+
+
+def _does_default_image_fail(here: Pass, facts: WorldFacts) -> bool:
+    """Return whether a pod with the default image fails in a way that the image may have caused.
+
+    A pod that was refused, or was never scheduled, says nothing about its image.
+    """
+    failing = {node.name for node in facts.validators if facts.pod(node.name).has_run and any(_lacks(facts, node))}
+    for name, pod in {**facts.gateways, **facts.observers}.items():
+        if pod.has_run and not (pod.ready or pod.finished):
+            failing.add(name)
+    for name, live in here.applier.children.get("Pod", {}).items():
+        is_failed_canary = (
+            label(live, COMPONENT_LABEL) == CANARY and (live.get("status") or {}).get("phase") == "Failed"
+        )
+        does_not_start = pod_facts(name, live).reason in (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
+        fails = name in failing or is_failed_canary or does_not_start
+        images = [container.get("image") for container in live["spec"]["containers"]]
+        if fails and not is_deleting(live) and here.context.settings.image.reference in images:
+            return True
+    return False
 
 
 def _is_late(here: Pass, name: str) -> bool:
