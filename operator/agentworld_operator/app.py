@@ -378,7 +378,7 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     ),
     "agentworld_operator_namespace_unavailable": (
         "gauge",
-        "1 for each entry of watchNamespaces that the operator cannot list, by watched_namespace",
+        "1 for each namespace that the operator cannot list or take the Lease of, by watched_namespace",
         lambda it: [({"watched_namespace": namespace}, 1) for namespace in it.unavailable_namespaces],
     ),
     "agentworld_operator_queue_depth": (

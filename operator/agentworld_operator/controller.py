@@ -142,9 +142,19 @@ class Controller:
             " watches it too and does nothing there. Uninstall one of them, or give them different watchNamespaces"
         )
         log.warning("%s", says)
-        happened = EventRecord(reasons.OTHER_OPERATOR, says, type=WARNING)
+        await self._warn_worlds(namespace, reasons.OTHER_OPERATOR, says)
+
+    async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
+        """Post an event on each World of a namespace whose Lease keeps failing."""
+        message = (
+            f"operator {self._name} cannot take Lease {LEASE}, so changes are not applied and status is outdated:"
+            f" {error}. Check the namespace's quota, its admission policies and the operator's RoleBinding"
+        )
+        await self._warn_worlds(namespace, reasons.RECONCILE_FAILED, message)
+
+    async def _warn_worlds(self, namespace: str, reason: str, message: str) -> None:
         for world in await self._context.kube.find("World", namespace):
-            await post(self._context, world, happened)
+            await post(self._context, world, EventRecord(reason, message, type=WARNING))
 
     def failure(self) -> str | None:
         """Returns why only a restart helps, None while all is well."""
@@ -161,8 +171,9 @@ class Controller:
 
     @property
     def unavailable_namespaces(self) -> list[str]:
-        """The watched namespaces whose last list failed."""
-        return sorted(scope.namespace for scope in self.scopes.values() if scope.namespace and scope.error)
+        """The watched namespaces whose last list failed, or whose Lease cannot be taken."""
+        unlisted = [scope.namespace for scope in self.scopes.values() if scope.namespace and scope.error]
+        return sorted({*unlisted, *self.leadership.unavailable})
 
     @property
     def deaf_kinds(self) -> set[str]:

@@ -29,6 +29,8 @@ TIMINGS = LeaseTimings(duration_ms=20_000, renew_deadline_ms=14_000, retry_perio
 RETRY_SECONDS = TIMINGS.retry_period_ms / 1000
 WORKERS = 32
 """Leases that are renewed at the same time. Requests that hang in a few namespaces must not delay the other Leases."""
+UNAVAILABLE_MS = 60_000
+"""A namespace whose Lease cannot be read or written for this long is reported."""
 TELL_AGAIN_MS = 3_600_000
 """As long as the API server keeps an event."""
 
@@ -48,6 +50,10 @@ class Worlds(Protocol):
         """Tells people that another operator looks after the namespace, for as long as it does."""
         ...
 
+    async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
+        """Report that the namespace is not managed, because the requests for its Lease keep failing."""
+        ...
+
 
 @dataclass
 class _Seat:
@@ -59,6 +65,8 @@ class _Seat:
     other: str = ""
     since_ms: int = 0
     told_ms: int | None = None
+    failing_since_ms: int | None = None
+    failure_reported_ms: int | None = None
 
 
 class Leadership:
@@ -103,6 +111,11 @@ class Leadership:
         """The number of namespaces that are left to another installation."""
         return sum(1 for seat in self._seats.values() if seat.told_ms is not None)
 
+    @property
+    def unavailable(self) -> list[str]:
+        """The namespaces whose Lease has been reported as failing, and still fails."""
+        return [namespace for namespace, seat in self._seats.items() if seat.failure_reported_ms is not None]
+
     async def run(self) -> None:
         """Keeps the Leases until cancelled."""
         await self._queue.run(self.turn, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
@@ -127,9 +140,11 @@ class Leadership:
             return 0.0  # Another operator was faster.
         except KubernetesError as error:
             if wanted:
+                await self._report_failure(namespace, seat, error)
                 raise
             # The namespace may have been deleted, and then retrying the release would never end.
             log.info("Lease %s/%s has to expire: %s", namespace, LEASE, error)
+        seat.failing_since_ms = seat.failure_reported_ms = None
         if not wanted:
             del self._seats[namespace]
             if self._worlds.any_in(namespace):
@@ -191,6 +206,18 @@ class Leadership:
         if now > due:
             seat.told_ms = now
             await self._worlds.leave_to(namespace, seat.other)
+
+    async def _report_failure(self, namespace: str, seat: _Seat, error: KubernetesError) -> None:
+        """Report a lasting failure. Without the Lease no status is written, so the Worlds would just stay Ready."""
+        now = self._now()
+        if seat.failing_since_ms is None:
+            seat.failing_since_ms = now
+        due_ms = seat.failing_since_ms + UNAVAILABLE_MS
+        if seat.failure_reported_ms is not None:
+            due_ms = seat.failure_reported_ms + TELL_AGAIN_MS
+        if now >= due_ms:
+            seat.failure_reported_ms = now
+            await self._worlds.report_lease_failure(namespace, error)
 
     def _now(self) -> int:
         return int(self._clock() * 1000)

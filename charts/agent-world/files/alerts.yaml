@@ -187,10 +187,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The operator cannot list namespace {{ $labels.watched_namespace }}, so it does not manage Worlds there.
+          summary: The operator cannot manage the Worlds in namespace {{ $labels.watched_namespace }}.
           description: >-
-            If the namespace was deleted, remove it from the chart's watchNamespaces. Otherwise run `helm upgrade` to
-            restore the operator's Role and RoleBinding there. Other namespaces are not affected.
+            If the namespace was deleted, remove it from the chart's watchNamespaces. Otherwise read the operator's log:
+            raise a quota that refuses its Lease, or run `helm upgrade` to restore its Role and RoleBinding there. Other
+            namespaces are not affected.
 
       - alert: OperatorGone
         expr: >-

@@ -50,6 +50,9 @@ class Operator:
     async def leave_to(self, _namespace: str, other: str) -> None:
         self.others.append(other)
 
+    async def report_lease_failure(self, _namespace: str, _error: KubernetesError) -> None:
+        pass
+
     async def turn(self) -> bool:
         """Takes a turn and returns whether it leads."""
         await self.leadership.turn(PLACE)

@@ -14,6 +14,7 @@ import pytest
 from agentworld_operator import app, controller
 from agentworld_operator.controller import Controller, WorldKey
 from agentworld_operator.errors import KubernetesError
+from agentworld_operator.leadership import LEASE
 from agentworld_operator.reconcile.world import Outcome
 from agentworld_operator.resources.objects import MANAGER, WORLD_UID
 from agentworld_operator.settings import Settings
@@ -282,3 +283,26 @@ async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit() ->
     fail_requests(harness, {"default": TimeoutError("of one request")})
     with pytest.raises(TimeoutError, match="of one request"):
         await operator._reconcile(KEY)
+
+
+async def test_a_namespace_whose_lease_cannot_be_taken_is_reported() -> None:
+    harness = await running(1)
+    harness.kube.forbidden, harness.kube.why_forbidden = [f"create Lease {LEASE}"], ": exceeded quota: tight"
+    operator = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
+    await operator._reconcile(KEY)
+
+    async def fail_for(seconds: int) -> None:
+        for _ in range(seconds // 4):
+            harness.now_ms += 4000
+            with pytest.raises(KubernetesError, match="exceeded quota"):
+                await operator.leadership.turn("default")
+
+    await fail_for(56)
+    assert (operator.unavailable_namespaces, harness.events("ReconcileFailed")) == ([], [])
+    await fail_for(24)
+    assert operator.unavailable_namespaces == ["default"]
+    (event,) = harness.events("ReconcileFailed")
+    assert "exceeded quota" in event
+    harness.kube.forbidden = []
+    await operator.leadership.turn("default")
+    assert operator.unavailable_namespaces == []
