@@ -1,7 +1,7 @@
-"""Deadlines for the waits of a World that should end without anyone's help.
+"""Deadlines for the waits of a World that should end automatically.
 
-A wait is identified by the message of its condition. When the message changes, the World has made progress and the
-deadline starts again, so a rollout of many validators may take longer than one deadline. A wait for a person, such as
+Most waits are identified by the message of their condition. When the message changes, the World has made progress and
+the deadline starts again. The deadline of a rollout starts again with each replaced pod. A wait for a person, such as
 for signatures, has no deadline: its condition already says whose turn it is.
 """
 
@@ -56,15 +56,30 @@ class Deadlines:
     overdue: tuple[Condition, ...]
 
 
-def check_deadlines(now: Situation, findings: Sequence[Condition], stored: Sequence[Mapping[str, Any]]) -> Deadlines:
-    """Give each wait among the findings a deadline, or keep its stored one, and report the waits that are past it."""
-    stored_ms = {row.get("id"): parse_time(str(row.get("deadline"))) for row in stored}
-    waits = {_identify(now, finding): finding for finding in _select_waits(now, findings)}
+def keep_deadline(stored: object, *, now_ms: int, timeout_ms: int = STALLED_MS) -> int:
+    """Return the deadline of a wait in milliseconds: the stored timestamp, or a new deadline if none is stored."""
+    latest_ms = now_ms + timeout_ms
+    # If the clock was set back, the stored deadline is too far away.
+    return min(parse_time(str(stored)) or latest_ms, latest_ms)
+
+
+def check_deadlines(
+    now: Situation,
+    findings: Sequence[Condition],
+    stored: Sequence[Mapping[str, Any]],
+    *,
+    other_waits: Sequence[Condition] = (),
+) -> Deadlines:
+    """Give each wait among the findings a deadline, or keep its stored one, and report the waits that are past it.
+
+    ``other_waits`` always get a deadline. They are waits that no condition shows until they are overdue.
+    """
+    stored_deadlines = {row.get("id"): row.get("deadline") for row in stored}
+    waits = {_identify(now, finding): finding for finding in (*_select_waits(now, findings), *other_waits)}
     rows, overdue = [], []
     for wait_id, finding in list(waits.items())[:MAX_WAITS]:
-        latest_ms = now.now_ms + _timeout_ms(now, finding)
-        # If the clock was set back, the stored deadline is too far away.
-        deadline_ms = min(stored_ms.get(wait_id) or latest_ms, latest_ms)
+        timeout_ms = _timeout_ms(now, finding)
+        deadline_ms = keep_deadline(stored_deadlines.get(wait_id), now_ms=now.now_ms, timeout_ms=timeout_ms)
         rows.append({"id": wait_id, "condition": finding.type, "deadline": timestamp(deadline_ms)})
         if now.now_ms >= deadline_ms:
             overdue.append(finding.message)
@@ -112,7 +127,8 @@ def _identify(now: Situation, wait: Condition) -> str:
     if wait.type == reasons.MOVING:
         state = ""  # reason and message change from one failed round to the next
     elif wait.reason == reasons.ROLLING:
-        state = " ".join([wait.message, *now.followers])  # the message does not count the replaced gateways
+        # Only a replaced pod is progress. The message also changes whenever a failed canary is tried again.
+        state = " ".join([*now.outdated, *now.followers])
     elif wait.type == reasons.REVOCATIONS_CONVERGED:
         state = wait.message.partition(";")[0]  # the remedy grows when NodesPending becomes RevocationStalled
     else:

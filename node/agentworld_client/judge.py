@@ -72,6 +72,8 @@ class Situation(Observation):
     """Validators that were stopped or started on purpose a moment ago, and have yet to answer."""
     startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """The rounded progress of the nodes that are loading their data directories, by name."""
+    outdated: tuple[str, ...] = ()
+    """Pods and Deployments that run an older template."""
 
     def can_vote(self, node: NodePlan) -> bool:
         """True when the node is a member, at the head, and has a key that counts."""

@@ -289,3 +289,57 @@ async def test_a_genesis_that_the_peers_do_not_deliver_is_overdue() -> None:
     await harness.once()
     assert condition(harness, "Degraded") == OVERDUE
     assert "fetches the genesis from spec.join.peers" in message(harness, "Degraded")
+
+
+# Waits for other controllers
+
+
+async def test_retrying_a_failed_canary_does_not_restart_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = await running(1, gateway={"replicas": 0})
+    step = harness.nodes.step
+
+    def step_and_fail_the_canary() -> None:
+        step()
+        if "aurora-0.canary" in harness.kube.names("Pod"):
+            harness.kube.merge("Pod", "aurora-0.canary", {"status": {"phase": "Failed"}})
+
+    monkeypatch.setattr(harness.nodes, "step", step_and_fail_the_canary)
+    harness.apply("World", "aurora", image={"tag": "2"})
+    await harness.once()
+    await harness.once()
+    harness.now_ms += 2 * FIVE_MINUTES_MS
+    for _ in range(3):  # the old canary is deleted, and the next one starts and fails
+        await harness.once()
+        assert condition(harness, "Degraded") == OVERDUE
+
+
+@pytest.mark.parametrize(("field", "pod"), [("gateway", "aurora-gateway-1"), ("observers", "aurora-observer-1")])
+async def test_a_gateway_or_observer_that_never_gets_ready_is_reported(field: str, pod: str) -> None:
+    harness = await running(1)
+    harness.nodes.slow_sync = [pod]
+    harness.apply("World", "aurora", **{field: {"replicas": 2}})
+    await harness.settle()
+    assert condition(harness, "Degraded") == HEALTHY
+    harness.now_ms += FIVE_MINUTES_MS
+    await harness.once()
+    assert condition(harness, "Degraded") == OVERDUE
+    assert f"Waiting for {pod}" in message(harness, "Degraded")
+    harness.nodes.slow_sync = []
+    await harness.settle()
+    assert condition(harness, "Degraded") == HEALTHY
+
+
+@pytest.mark.parametrize("service", ["aurora-gateway", "aurora-0-p2p"])
+async def test_a_load_balancer_that_gives_no_address_is_reported(service: str) -> None:
+    if service == "aurora-gateway":
+        harness = await running(1, gateway={"service": {"type": "LoadBalancer"}})
+    else:
+        harness = await with_card(join={"service": {"type": "LoadBalancer"}})
+    assert condition(harness, "Degraded") == HEALTHY
+    harness.now_ms += FIVE_MINUTES_MS
+    await harness.once()
+    assert condition(harness, "Degraded") == OVERDUE
+    assert f"Service {service} has no address" in message(harness, "Degraded")
+    harness.kube.merge("Service", service, {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
+    await harness.once()
+    assert condition(harness, "Degraded") == HEALTHY

@@ -378,7 +378,9 @@ def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeSt
     status, name = item.get("status") or {}, str(item["metadata"]["name"])
     wrong = [row for row in _conditions(item) if row["type"] == reasons.DEGRADED and row["status"] == TRUE]
     wrong += [row for row in _conditions(item) if row["type"] == reasons.READY and row["status"] != TRUE]
-    phase, message = status.get("phase") or "Pending", wrong[0]["message"] if wrong else ""
+    # The operator removes the phase while it does not poll the node.
+    phase = status.get("phase") or ("Unknown" if status.get("pod") else "Pending")
+    message = wrong[0]["message"] if wrong else ""
     if phase in _NEEDS_POD and (pod is None or not _runs(pod)):
         phase, message = "Stopped", "its pod does not run" if pod else "its pod is gone"
     elif phase == "Voting" and pod is not None and not _pod_condition(pod, "Ready"):

@@ -11,7 +11,9 @@ from agentworld_client.conditions import TRUE, Condition, Stored, false, listing
 from agentworld_client.deadlines import check_deadlines
 from agentworld_client.judge import judge, one_of_each
 from agentworld_client.status import NO_KEYS
+from agentworld_core.planning.cluster import follower_spec
 from agentworld_operator.plan.facts import WorldFacts
+from agentworld_operator.resources import objects
 
 
 def world_conditions(
@@ -26,8 +28,27 @@ def world_conditions(
     rolling = [*_rolling(facts)]
     moving = [item for item in rolling if item.status == TRUE]
     found = [*judge(facts, stored, found=[*_in_cluster(facts), *moving]), *rolling]
-    deadlines = check_deadlines(facts, found, waits)
+    deadlines = check_deadlines(facts, found, waits, other_waits=_waits_for_cluster(facts, found))
     return one_of_each([*found, *deadlines.overdue]), list(deadlines.waits)
+
+
+def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Condition]:
+    """Return the waits for load balancers, gateways and observers. The World can be Ready without them."""
+    world = facts.topology.world
+    if world.spec.paused or world.spec.hibernated:
+        return []
+    messages = [
+        f"Service {name} has no address from a load balancer (`kubectl -n {world.metadata.namespace} describe service"
+        f" {name}` shows why; use another Service type if the cluster has no load balancers)"
+        for name in facts.pending_load_balancers
+    ]
+    # Without a quorum no follower gets ready, and a rollout has its own deadline.
+    has_other_cause = any(item.type == reasons.READY or item.reason == reasons.ROLLING for item in found)
+    for kind, pods in (("gateway", facts.gateways), ("observer", facts.observers)):
+        ready, wanted = len([pod for pod in pods.values() if pod.ready]), follower_spec(world, kind).replicas
+        if ready < wanted and not has_other_cause:
+            messages.append(f"{ready} of {wanted} pods of Deployment {objects.follower(world.name, kind)} are ready")
+    return [true(reasons.PROGRESSING, reasons.STARTING, message) for message in messages]
 
 
 def _in_cluster(facts: WorldFacts) -> Iterator[Condition]:

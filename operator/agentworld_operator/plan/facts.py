@@ -55,12 +55,12 @@ class WorldFacts(Situation):
     """What the API server refuses, each in a sentence."""
     volume_problems: Mapping[str, tuple[str, str]] = dataclasses.field(default_factory=dict)
     """The reason and message for each validator whose volume is nearly full or stuck."""
-    outdated: tuple[str, ...] = ()
-    """Pods and Deployments that run an older template."""
     deployments: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """What those of gateways and observers do about a change, empty without one."""
+    """What the Deployments of gateways and observers do about a change, empty without one."""
     roll: RollStep | None = None
-    """What is done about them."""
+    """The next step for the outdated pods."""
+    pending_load_balancers: tuple[str, ...] = ()
+    """The Services that wait for an address from a load balancer."""
     lease: Mapping[str, Any] | None = None
     last_writer: Writer = ("", 0)
     """The writer that the stored status names."""
@@ -111,6 +111,14 @@ class WorldFacts(Situation):
     def pod(self, name: str) -> PodFacts:
         """Returns the facts of a validator's pod."""
         return self.pods.get(name, PodFacts(name=name))
+
+    def find_refusal(self, name: str) -> str:
+        """Return the API server's refusal of an object that is named after a Validator or MembershipKey, if any."""
+        for text in self.refused:
+            object_name = text.partition(":")[0].partition(" ")[2]
+            if object_name == name or object_name.startswith(f"{name}-"):
+                return text
+        return ""
 
     def is_silent(self, node: NodePlan) -> bool:
         """True when the node has answered before and does not now: its machine, network or process is in trouble."""

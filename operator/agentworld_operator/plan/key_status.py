@@ -8,6 +8,7 @@ from typing import Any
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import timestamp
 from agentworld_client.conditions import FALSE, TRUE, Condition, false, listing, true, unknown
+from agentworld_client.deadlines import keep_deadline
 from agentworld_client.judge import STALLED_MS, no_such_key
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MembershipKeyStatus
@@ -16,7 +17,7 @@ from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotatio
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.keys import HeldKey, HeldKeys
-from agentworld_operator.resources.status import milliseconds_of, observed, whole, without_empty
+from agentworld_operator.resources.status import observed, whole, without_empty
 
 
 def key_status(
@@ -34,11 +35,12 @@ def key_status(
     rows = [_row(facts, key, item, rotation, before.get(item.entry.key_id) or {}) for item in reversed(held.keys)]
     unknown_ids = _unknown_key_ids(facts, key)
     rotating, revocations = _rotating(facts, key, held, rotation), _revocations(facts, key, unknown_ids)
-    wait = _pending_wait(facts, rotating, revocations)
-    deadline_ms = _deadline_ms(facts, status) if wait is not None else None
+    ready = _ready(facts, key, active)
+    wait = _pending_wait(facts, held, ready=ready, rotating=rotating, revocations=revocations)
+    deadline_ms = keep_deadline(status.get("progressDeadline"), now_ms=facts.now_ms) if wait is not None else None
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
     degraded = _degraded(facts, key, held, overdue=overdue, referenced_key_id=referenced_key_id)
-    conditions = [_ready(facts, key, active), rotating, revocations, degraded]
+    conditions = [ready, rotating, revocations, degraded]
     # Those of a lost key stay.
     signing = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
     if active is not None or key.name not in facts.membership.lost:
@@ -126,7 +128,8 @@ def _ready(facts: WorldFacts, key: MembershipKey, active: HeldKey | None) -> Con
             "nothing signs with this key: name it in governance.keys of the World, or make the Validator that it names",
         )
     if active is None:
-        return false(kind, reasons.STARTING, "the key is being made")
+        blocked = _why_blocked(facts)
+        return false(kind, reasons.STARTING, f"the key waits: {blocked[1]}" if blocked else "the key is being made")
     if active.entry.key_id in facts.membership.statements:
         return false(kind, reasons.KEY_REVOKED, f"key {active.entry.key_id} is revoked and being replaced")
     if facts.genesis is not None and (cause := _why_unobserved(facts)):
@@ -230,20 +233,28 @@ def _revocations(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[st
     return true(kind)
 
 
-def _pending_wait(facts: WorldFacts, rotating: Condition, revocations: Condition) -> Condition | None:
+def _pending_wait(
+    facts: WorldFacts, held: HeldKeys, *, ready: Condition, rotating: Condition, revocations: Condition
+) -> Condition | None:
     """Return the condition that needs a deadline. An unapplied revocation has one even in a World that is paused."""
     if revocations.status == FALSE and revocations.reason != reasons.UNKNOWN_KEY:
         return revocations
     spec = facts.topology.world.spec
-    if rotating.status == TRUE and rotating.reason != "Overlap" and not (spec.paused or spec.hibernated):
+    if spec.paused or spec.hibernated:
+        return None
+    if ready.reason == reasons.STARTING and not held.keys:
+        return ready
+    if rotating.status == TRUE and rotating.reason != "Overlap":
         return rotating
     return None
 
 
-def _deadline_ms(facts: WorldFacts, status: Mapping[str, Any]) -> int:
-    """Return the stored deadline or a new one. If the clock was set back, the stored one is too far away."""
-    latest_ms = facts.now_ms + STALLED_MS
-    return min(milliseconds_of(status.get("progressDeadline")) or latest_ms, latest_ms)
+_OVERDUE = {
+    reasons.READY: (reasons.PROGRESS_DEADLINE_EXCEEDED, "the key has not been created"),
+    reasons.ROTATING: (reasons.PROGRESS_DEADLINE_EXCEEDED, "the rotation has not finished"),
+    reasons.REVOCATIONS_CONVERGED: (reasons.REVOCATION_STALLED, "the revocation has not finished"),
+}
+"""The reason and the start of the message for Degraded, by the type of the overdue condition."""
 
 
 def _degraded(
@@ -253,13 +264,13 @@ def _degraded(
     if problem := facts.wrong_keys.get(f"MembershipKey {key.name}"):
         return true(kind, reasons.INVALID_KEY, str(problem))
     if overdue is not None:
-        is_rotation = overdue.type == reasons.ROTATING
-        reason = reasons.PROGRESS_DEADLINE_EXCEEDED if is_rotation else reasons.REVOCATION_STALLED
-        message = (
-            f"the {'rotation' if is_rotation else 'revocation'} has not finished in {STALLED_MS // 60_000} minutes"
-        )
-        signatures = ". Documents wait for signatures; see the World's conditions" if facts.unsigned else ""
-        return true(kind, reason, f"{message}: {overdue.message}{signatures}")
+        reason, summary = _OVERDUE[overdue.type]
+        sentences = [f"{summary} in {STALLED_MS // 60_000} minutes: {overdue.message}"]
+        if refusal := facts.find_refusal(key.name):
+            sentences.append(f"The API server refuses {refusal}")
+        if facts.unsigned:
+            sentences.append("Documents wait for signatures; see the World's conditions")
+        return true(kind, reason, ". ".join(sentences))
     newest, reference = held.newest, key.spec.secret_ref
     is_unused = newest is not None and referenced_key_id not in ("", newest.entry.key_id)
     if reference is not None and is_unused and not _is_rotation_requested(facts, key, held):

@@ -128,6 +128,17 @@ def without_address(topology: Topology) -> list[str]:
     return [objects.validator_service(node.name) for node in topology.members if waits and not node.address]
 
 
+def pending_load_balancers(topology: Topology, live: Mapping[str, Object]) -> list[str]:
+    """Return the names of the existing Services that the World needs an address for, and that have none yet."""
+    names = without_address(topology)
+    for kind in FOLLOWERS:
+        spec, name = follower_spec(topology.world, kind), objects.follower(topology.world.name, kind)
+        load_balancer = (live.get(name, {}).get("status") or {}).get("loadBalancer") or {}
+        if spec.replicas and spec.service.type == "LoadBalancer" and not load_balancer.get("ingress"):
+            names.append(name)
+    return [name for name in names if name in live]
+
+
 def _port_of(address: str) -> int:
     return int(address.rpartition(":")[2])
 

@@ -75,17 +75,48 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
 
 def invalid_status(stored: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:
     """Return the status of a resource whose spec breaks a rule. Its nodes keep running, but are not polled."""
-    changed = [false(reasons.READY, reason, message)]
     if stored["kind"] == "World":
-        unobserved = [item for item in mark_unobserved(conditions_of(stored), reason) if item.type != reasons.READY]
-        changed += [true(reasons.DEGRADED, reason, message), *unobserved]
-    status = {**(stored.get("status") or {}), **observed(stored, changed, now_ms=now_ms)}
-    changed_types = {item.type for item in changed}
-    kept = [item for kind, item in conditions_of(stored).items() if kind not in changed_types]
-    status["conditions"] += [{**item, "observedGeneration": status["observedGeneration"]} for item in kept]
-    if stored["kind"] == "World":
-        status["phase"] = "Invalid"
-    return status
+        unobserved = mark_unobserved(conditions_of(stored), reason)
+        changed = [false(reasons.READY, reason, message), true(reasons.DEGRADED, reason, message), *unobserved]
+        status = {**_with_conditions(stored, changed, now_ms=now_ms), "phase": "Invalid"}
+    else:
+        unchecked = "not checked until the spec is valid; see Ready"
+        status = outdated_status(
+            stored, reason, unchecked, known=[false(reasons.READY, reason, message)], now_ms=now_ms
+        )
+    # The operator has seen this generation and rejected it, and tools that wait for a generation must learn that.
+    seen = {"observedGeneration": int(stored["metadata"].get("generation") or 0)}
+    return {**status, **seen, "conditions": [{**row, **seen} for row in status["conditions"]]}
+
+
+def failed_status(world: Object, message: str, *, now_ms: int) -> dict[str, Any]:
+    """Return the status of a World whose reconciles keep failing."""
+    unobserved = mark_unobserved(conditions_of(world), reasons.RECONCILE_FAILED)
+    degraded = true(reasons.DEGRADED, reasons.RECONCILE_FAILED, message)
+    return {**_with_conditions(world, [degraded, *unobserved], now_ms=now_ms), "phase": "Degraded"}
+
+
+def outdated_status(
+    member: Object, reason: str, message: str, *, now_ms: int, known: Sequence[Condition] = ()
+) -> dict[str, Any]:
+    """Return the status of a Validator or MembershipKey that is not checked.
+
+    It has no phase, and all its conditions are Unknown, except for ``known`` and a Degraded that is True.
+    """
+    stored = conditions_of(member)
+    kinds = [kind for kind, row in stored.items() if (kind, row.get("status")) != (reasons.DEGRADED, TRUE)]
+    changed = [*known, *(unknown(kind, reason, message) for kind in kinds or [reasons.READY])]
+    return without_empty({**_with_conditions(member, changed, now_ms=now_ms), "phase": ""})
+
+
+def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms: int) -> dict[str, Any]:
+    """Return the stored status with the first of these conditions of each type. Its observedGeneration stays."""
+    replaced: dict[str, Condition] = {}
+    for condition in conditions:
+        replaced.setdefault(condition.type, condition)
+    rows = observed(stored, replaced.values(), now_ms=now_ms)["conditions"]
+    rows += [row for kind, row in conditions_of(stored).items() if kind not in replaced]
+    return {**(stored.get("status") or {}), "conditions": rows}
 
 
 def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
@@ -335,10 +366,8 @@ def _degraded(facts: WorldFacts, node: NodePlan) -> Condition:
     kind, pod = reasons.DEGRADED, facts.pod(node.name)
     if pod.reason:
         return true(kind, pod.reason, pod.message)
-    for text in facts.refused:
-        name = text.partition(":")[0].partition(" ")[2]
-        if name == node.name or name.startswith(f"{node.name}-"):
-            return true(kind, reasons.OBJECTS_REFUSED, text)
+    if refusal := facts.find_refusal(node.name):
+        return true(kind, reasons.OBJECTS_REFUSED, refusal)
     if node.name in facts.volume_problems:
         return true(kind, *facts.volume_problems[node.name])
     # Kubernetes reports a volume that does not attach, or a machine that does not end a pod, only in events.
@@ -348,6 +377,8 @@ def _degraded(facts: WorldFacts, node: NodePlan) -> Condition:
         message = f"pod {pod.name} has been {state} for more than {STALLED_MS // 60_000} minutes"
         remedy = f"`kubectl -n {namespace} describe pod {pod.name}` shows why"
         return true(kind, reasons.PROGRESS_DEADLINE_EXCEEDED, f"{message}; {remedy}")
+    if facts.is_silent(node):
+        return unknown(kind, reasons.NODES_UNREACHABLE, "the node does not answer; see Ready")
     return false(kind)
 
 

@@ -150,7 +150,9 @@ async def release_orphans(context: Context, namespace: str, world: str) -> None:
             message = f"there is no World {world} in this namespace: make it, or delete this {kind}"
             stored = raw.get("status") or {}
             ready = reasons.false(reasons.READY, reasons.WORLD_MISSING, message)
-            patch = merge_patch(stored, {**stored, **observed(raw, [ready], now_ms=context.now_ms())})
+            status = {**stored, **observed(raw, [ready], now_ms=context.now_ms())}
+            status.pop("phase", None)  # no node is polled any more, so the Validator must not stay Voting
+            patch = merge_patch(stored, status)
             if patch:
                 await context.kube.patch_status(kind, namespace, name_of(raw), patch)
 

@@ -12,15 +12,20 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from agentworld_client import conditions as reasons
-from agentworld_client.conditions import TRUE, true, unknown
-from agentworld_client.judge import mark_unobserved
+from agentworld_client.conditions import TRUE
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.key_status import key_status
 from agentworld_operator.plan.keys import read_private_key
-from agentworld_operator.plan.status import invalid_status, validator_status, world_status
+from agentworld_operator.plan.status import (
+    failed_status,
+    invalid_status,
+    outdated_status,
+    validator_status,
+    world_status,
+)
 from agentworld_operator.reconcile.context import Context, Snapshot
 from agentworld_operator.reconcile.events import (
     EventRecord,
@@ -33,7 +38,7 @@ from agentworld_operator.reconcile.events import (
 from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.reconcile.read import members_of
 from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
-from agentworld_operator.resources.status import conditions_of, merge_patch, milliseconds_of, observed
+from agentworld_operator.resources.status import merge_patch, milliseconds_of
 
 log = logging.getLogger(__name__)
 
@@ -145,7 +150,7 @@ async def report_invalid(context: Context, snapshot: Snapshot) -> None:
             message = "; ".join(str(invalid) for invalid in snapshot.invalid.values())
         else:
             outdated = "the World has an invalid manifest, so changes are not applied; see its conditions"
-            await _write(context, raw, _mark_outdated(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms()))
+            await _write(context, raw, outdated_status(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms()))
             context.refreshed.add(uid_of(raw))
             continue
         status = invalid_status(raw, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
@@ -164,37 +169,18 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
     if world is None:
         return
     message = f"the operator cannot reconcile this World, so changes are not applied and status is outdated: {cause}"
-    unobserved = mark_unobserved(conditions_of(world), reasons.RECONCILE_FAILED)
-    degraded = true(reasons.DEGRADED, reasons.RECONCILE_FAILED, message)
-    status = {**_with_conditions(world, [degraded, *unobserved], now_ms=context.now_ms()), "phase": "Degraded"}
+    status = failed_status(world, message, now_ms=context.now_ms())
     await _write(context, world, status, [*world_events(world, status)])
     for kind in ("Validator", "MembershipKey"):
         for member in members_of(name, await context.kube.find(kind, namespace)):
             if uid_of(member) in context.refreshed:
                 continue  # it is not outdated, and the next retry would only change it back
-            status = _mark_outdated(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
+            status = outdated_status(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
             try:
                 await _write(context, member, status)
             except KubernetesError as error:
                 # This may be the very write at which the reconcile fails. The other resources must still be marked.
                 log.warning("cannot mark the status of %s %s as outdated: %s", kind, name_of(member), error)
-
-
-def _mark_outdated(member: Object, reason: str, message: str, *, now_ms: int) -> dict[str, Any]:
-    """Return the status of a Validator or MembershipKey with all conditions Unknown, except a known fault."""
-    stored = conditions_of(member)
-    kinds = [kind for kind, row in stored.items() if (kind, row.get("status")) != (reasons.DEGRADED, TRUE)]
-    return _with_conditions(
-        member, [unknown(kind, reason, message) for kind in kinds or [reasons.READY]], now_ms=now_ms
-    )
-
-
-def _with_conditions(stored: Object, conditions: Sequence[reasons.Condition], *, now_ms: int) -> dict[str, Any]:
-    """Return the stored status with these conditions. Its observedGeneration stays, because nothing was applied."""
-    replaced = {condition.type for condition in conditions}
-    rows = observed(stored, conditions, now_ms=now_ms)["conditions"]
-    rows += [row for kind, row in conditions_of(stored).items() if kind not in replaced]
-    return {**(stored.get("status") or {}), "conditions": rows}
 
 
 PROBLEM = "agentworld.dev/problem"

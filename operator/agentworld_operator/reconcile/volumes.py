@@ -6,6 +6,7 @@ import logging
 
 from agentworld_client import conditions as reasons
 from agentworld_client.clock import timestamp
+from agentworld_client.deadlines import keep_deadline
 from agentworld_client.judge import STALLED_MS
 from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
@@ -39,8 +40,8 @@ GIVE_UP_MS = 300_000
 TRY_AGAIN_MS = 300_000
 """When a volume that could not grow is looked at again: nothing tells us what a person has changed about its class."""
 
-RESIZING_SINCE = "agentworld.dev/resizing-since"
-"""On a claim: when the operator first saw its pending resize. The deadline thus survives a restart of the operator."""
+RESIZE_DEADLINE = "agentworld.dev/resize-deadline"
+"""On a claim: the deadline of its pending resize, which thus survives a restart of the operator."""
 
 _OTHER_CLASS = (
     'docs/kubernetes.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
@@ -133,12 +134,12 @@ async def _check_growth(here: Pass, node: NodePlan, claim_name: str, growth: Gro
     """Return the reason and message if a volume is nearly full and cannot grow, or if its resize is overdue."""
     claim = here.applier.children["PersistentVolumeClaim"][claim_name]
     pending = describe_pending_resize(claim)
-    noted = annotation(claim, RESIZING_SINCE)
-    since_ms = min(milliseconds_of(noted) or here.now_ms, here.now_ms)  # the clock may have been set back
-    wanted = timestamp(since_ms) if pending else ""
+    noted = annotation(claim, RESIZE_DEADLINE)
+    deadline_ms = keep_deadline(noted, now_ms=here.now_ms)
+    wanted = timestamp(deadline_ms) if pending else ""
     if wanted != noted:
-        await here.applier.try_patch(claim, {"metadata": {"annotations": {RESIZING_SINCE: wanted or None}}})
-    is_overdue = bool(pending) and _is_overdue(here, since_ms)
+        await here.applier.try_patch(claim, {"metadata": {"annotations": {RESIZE_DEADLINE: wanted or None}}})
+    is_overdue = bool(pending) and _is_overdue(here, deadline_ms)
     if growth.hindered and (is_overdue or not growth.may_resolve):
         here.due_ms.append(here.now_ms + TRY_AGAIN_MS)
         return reasons.VOLUME_NEARLY_FULL, f"the volume of {node.name} is nearly full and {growth.hindered}"
@@ -150,7 +151,7 @@ async def _check_growth(here: Pass, node: NodePlan, claim_name: str, growth: Gro
 
 def _check_deletion(here: Pass, node: NodePlan, claim: Object) -> tuple[str, str] | None:
     """Return the reason and message if the deletion of a claim is overdue."""
-    if not _is_overdue(here, milliseconds_of(claim["metadata"].get("deletionTimestamp"))):
+    if not _is_overdue(here, milliseconds_of(claim["metadata"].get("deletionTimestamp")) + STALLED_MS):
         return None
     return reasons.VOLUME_STUCK, (
         f"claim {name_of(claim)} was deleted and is still Terminating, because a pod or a finalizer holds it."
@@ -158,10 +159,10 @@ def _check_deletion(here: Pass, node: NodePlan, claim: Object) -> tuple[str, str
     )
 
 
-def _is_overdue(here: Pass, since_ms: int) -> bool:
+def _is_overdue(here: Pass, deadline_ms: int) -> bool:
     """Return whether a wait is past its deadline, and schedule a reconcile for the deadline."""
-    here.due_ms.append(since_ms + STALLED_MS)
-    return here.now_ms >= since_ms + STALLED_MS
+    here.due_ms.append(deadline_ms)
+    return here.now_ms >= deadline_ms
 
 
 async def _label(here: Pass, node: NodePlan, claim: Object) -> None:

@@ -24,7 +24,7 @@ from agentworld_core.planning.cluster import IMPLIED_LABEL, plan_world
 from agentworld_core.planning.membership import why_it_stalls
 from agentworld_operator.plan.facts import WorldFacts, head_height, writer_of
 from agentworld_operator.plan.pod_state import FULL_QUOTA, RESTART_MS, PodFacts, is_restarting, pod_facts, refusal_of
-from agentworld_operator.plan.services import peer_address, with_addresses, without_address
+from agentworld_operator.plan.services import peer_address, pending_load_balancers, with_addresses, without_address
 from agentworld_operator.plan.sinks import Reference, plan_sinks, references
 from agentworld_operator.plan.volumes import with_ways_out
 from agentworld_operator.reconcile import read
@@ -348,6 +348,7 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
             applier.our("Service", objects.follower(world.name, "observer")),
             [pod.machine for _, pod in sorted(observers.items()) if pod.ready],
         ),
+        pending_load_balancers=tuple(pending_load_balancers(here.topology, applier.ours("Service"))),
         foreign=tuple(dict.fromkeys(applier.foreign)),
         refused=_refused(here),
         lease=here.lease,

@@ -145,3 +145,58 @@ async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(
     await wait_five_minutes(harness)
     assert harness.condition(*VALIDATOR, "Degraded") == ("True", "ProgressDeadlineExceeded")
     assert state in harness.message(*VALIDATOR, "Degraded")
+
+
+async def test_a_resource_with_an_invalid_spec_does_not_stay_healthy() -> None:
+    harness = await running(1)
+    revoked = [{"keyId": harness.status(*KEY)["activeKeyId"]}]
+    harness.apply(*KEY, generation=0, revoked=revoked)
+    harness.apply(*VALIDATOR, weight=0)
+    await harness.settle()
+    for resource, kind in ((KEY, "RevocationsConverged"), (VALIDATOR, "InSync")):
+        assert harness.condition(*resource, "Ready") == ("False", "InvalidSpec")
+        assert harness.condition(*resource, kind) == ("Unknown", "InvalidSpec")
+
+
+@pytest.mark.parametrize("cause", ["invalid", "deleted"])
+async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause: str) -> None:
+    harness = await running(1)
+    assert harness.status(*VALIDATOR)["phase"] == "Voting"
+    if cause == "invalid":
+        harness.apply("World", "aurora", sequencer={"leaseDuration": "1s"})
+    else:
+        del harness.kube.objects["World", "default", "aurora"]  # as with --cascade=orphan
+    await harness.once()
+    assert "phase" not in harness.status(*VALIDATOR)
+
+
+async def test_a_validator_that_does_not_answer_is_not_known_to_be_healthy() -> None:
+    harness = await running(1)
+    await stop_nodes(harness, "NodesUnreachable")
+    assert harness.condition(*VALIDATOR, "Degraded") == ("Unknown", "NodesUnreachable")
+
+
+@pytest.mark.parametrize("cause", ["no node answers", "is forbidden"])
+async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(cause: str) -> None:
+    harness, key = await running(1), ("MembershipKey", "second")
+    if cause == "no node answers":
+        await stop_nodes(harness, "NodesUnreachable")
+    else:
+        harness.kube.forbidden = ["create Secret second-g1"]
+    harness.apply(*key, world="aurora", purpose="Governance")
+    harness.apply("World", "aurora", governance={"keys": ["aurora-governance", "second"]})
+    for _ in range(3):
+        await harness.once()
+    assert harness.condition(*key, "Degraded") == HEALTHY
+    await wait_five_minutes(harness)
+    assert harness.condition(*key, "Degraded") == ("True", "ProgressDeadlineExceeded")
+    assert cause in harness.message(*key, "Degraded")
+
+
+async def test_a_rotation_whose_secret_is_refused_names_the_refusal() -> None:
+    harness = await running(1)
+    harness.kube.forbidden = ["create Secret aurora-0-g2"]
+    harness.apply(*KEY, generation=2)
+    await harness.once()
+    await wait_five_minutes(harness)
+    assert "is forbidden" in harness.message(*KEY, "Degraded")
