@@ -57,6 +57,20 @@ async def test_a_person_joins_walks_and_looks_at_the_past(tmp_path: Path, browse
         assert not seen.problems
 
 
+async def test_the_page_does_not_look_healthy_before_the_gateway_has_answered(tmp_path: Path) -> None:
+    async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
+        gateway = (await local.up()).gateway
+        light = "getComputedStyle(document.querySelector('#state'), '::before').backgroundColor"
+        await seen.open(f"{gateway}/")
+        await seen.shows("#state", "No block yet")
+        healthy = await seen.run(light)
+
+        await seen.call("Emulation.setScriptExecutionDisabled", value=True)
+        await seen.open(f"{gateway}/?again")
+        await seen.shows("#state", "Connecting")
+        assert await seen.run(light) not in (healthy, None)
+
+
 BANK = """from agentworld import emit, on, start
 
 KNOWS = ["the bank is open at night", "the gold is in the cellar", "the cellar has a door"]
