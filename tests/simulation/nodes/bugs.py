@@ -359,7 +359,7 @@ BUGS = (
     Bug("executes late actions", ("OVERTAKEN",), take_late_actions, CUTS),
     Bug("runs modules that remember", ("LIVE", "ENDED", "REPLAY", "START"), remember_between_calls, MODULES),
     Bug("says that what waits is committed", ("ACKNOWLEDGED", "ORDER"), tell_before_applying),
-    Bug("forgets its pool in a clean stop", ("PROMISED",), forget_the_pool, STOPS),
+    Bug("forgets its pool in a clean stop", ("KNOWN", "PROMISED"), forget_the_pool, STOPS),
     Bug("reports waiting actions as unknown", ("KNOWN",), deny_waiting_actions, CUTS),
     Bug("never repeats actions", ("PROMISED",), never_repeat_actions, CUTS),
     Bug("takes in actions unchecked", ("FORGED",), take_actions_unchecked),
