@@ -24,7 +24,6 @@ from agentworld_core.membership.parties import seats
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation, Vote
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import Waiting
-from agentworld_core.world import kernel as world_kernel
 from agentworld_core.world.state import NonceWindow
 from agentworld_node.alerts import alerts as node_alerts
 from agentworld_node.alerts import queue as alert_queue
@@ -141,8 +140,12 @@ def store_no_evidence(patch: pytest.MonkeyPatch) -> None:
 
 
 def lose_the_nonces(patch: pytest.MonkeyPatch) -> None:
+    """Keep a nonce record that forgets every nonce.
+
+    Without any record, the gateway would look each action up in its index, which would hide the bug.
+    """
     patch.setattr(NonceWindow, "usable", lambda *_: True)
-    patch.setattr(world_kernel._Run, "_use_nonce", lambda *_: None)
+    patch.setattr(NonceWindow, "use", lambda *_, **_rules: NonceWindow(low=1))
 
 
 def take_late_actions(patch: pytest.MonkeyPatch) -> None:

@@ -207,6 +207,7 @@ def _check_replay(world: World) -> None:
     chain = chain_from_genesis(world.material.genesis, sandbox=sandbox())
     executed: Counter[str] = Counter()
     newest: dict[str, int] = {}
+    overtaken: list[str] = []
     for height in range(1, ledger.height + 1):
         bundle = ledger.bundle(height)
         if bundle is None:
@@ -218,13 +219,16 @@ def _check_replay(world: World) -> None:
         for action, receipt in zip(bundle.batch.actions, execution.receipts, strict=True):
             executed[action.action_id] += receipt.ok
             if receipt.ok and action.nonce < newest.get(action.actor_id, 0):
-                raise Violation("OVERTAKEN", f"{action.action_id} of {action.actor_id} was executed in block {height}")
+                overtaken.append(f"{action.action_id} of {action.actor_id} was executed in block {height}")
             newest[action.actor_id] = max(action.nonce, newest.get(action.actor_id, 0))
         chain = execution.chain_after(bundle.block)
     if (chain.block_hash, chain.state_root) != (ledger.chain.block_hash, ledger.chain.state_root):
         raise Violation("REPLAY", f"replaying gives {chain.state_root}, {machine.name} has {ledger.chain.state_root}")
     if twice := [action_id for action_id, times in executed.items() if times > 1]:
         raise Violation("ONCE", f"{twice[0]} was executed {executed[twice[0]]} times")
+    # A second execution is usually late too. Reporting that first would hide the more serious violation.
+    if overtaken:
+        raise Violation("OVERTAKEN", overtaken[0])
     if missing := [action_id for action_id in world.acknowledged if action_id not in executed]:
         raise Violation("ACKNOWLEDGED", f"{missing[0]} was acknowledged and never executed")
 
