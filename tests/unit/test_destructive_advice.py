@@ -83,6 +83,10 @@ CASES = {
         "node/ledger/test_long_start.py",
         "test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything",
     ),
+    "to verify all blocks again, delete": (
+        "node/local/test_resumed_restore.py",
+        "test_it_resumes_and_a_finished_run_is_not_reused",
+    ),
     "agentworld reset": (
         "node/cli/test_own_worlds.py",
         "test_a_project_does_not_delete_the_world_of_another_one",
