@@ -6,7 +6,7 @@ import asyncio
 import tempfile
 from pathlib import Path
 
-from agentworld_client.export import export
+from agentworld_client.audit.export import export
 from agentworld_client.source import Tip
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.validate import replay_bundle

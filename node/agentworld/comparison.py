@@ -12,7 +12,7 @@ from typing import Any
 from agentworld import Refused
 from agentworld.native import NativeScript
 from agentworld.values import reading
-from agentworld_client.extras import how_to_install
+from agentworld_client.util.extras import how_to_install
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import ACTION, Trigger, parse_output

@@ -11,7 +11,7 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any
 
 from agentworld.failures import collect_warnings, warn
-from agentworld_client.columns import RowParts, merge_columns
+from agentworld_client.util.columns import RowParts, merge_columns
 
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """Makes one run with a ``seed`` and its parameters, and returns a row of results, or several."""

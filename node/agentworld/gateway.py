@@ -9,9 +9,9 @@ from typing import Any
 
 from agentworld.chain import MemoryChain
 from agentworld_client.description import description_of
-from agentworld_client.documents import document, events_document, receipt_document
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.json_format import document, events_document, receipt_document
 from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning
 from agentworld_client.source import Tip
 from agentworld_core.codec import decode_value

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from agentworld.values import alone
-from agentworld_client.extras import how_to_install
+from agentworld_client.util.extras import how_to_install
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module

@@ -11,11 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from agentworld_client.archive import ArchiveSource
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.history import chain_at
+from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.errors import GatewayError, VerificationFailed, is_address
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.history import chain_at
-from agentworld_client.inspector import check_trusted
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound

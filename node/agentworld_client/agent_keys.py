@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from agentworld_client.files import user_folder
 from agentworld_client.keys import generate, load, save
+from agentworld_client.util.files import user_folder
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.first_state import first_state

@@ -11,10 +11,10 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import parse_time, timestamp
-from agentworld_client.conditions import FALSE, TRUE, Condition, listing, true
-from agentworld_client.judge import STALLED_MS, Situation
+from agentworld_client.util.clock import parse_time, timestamp
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import FALSE, TRUE, Condition, listing, true
+from agentworld_control.health import STALLED_MS, Situation
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.parties import parties

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from agentworld_client.documents import document
 from agentworld_client.events import module_state
+from agentworld_client.json_format import document
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.actions import payloads_by

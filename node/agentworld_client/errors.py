@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from agentworld_client.redaction import without_credentials as without_credentials  # noqa: PLC0414 - public here
 from agentworld_client.startup import Startup
+from agentworld_client.util.redaction import without_credentials as without_credentials  # noqa: PLC0414 - public here
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from agentworld_client.columns import RowParts, as_fields, merge_columns
+from agentworld_client.util.columns import RowParts, as_fields, merge_columns
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.files import write_whole
+from agentworld_client.util.files import write_whole
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
 

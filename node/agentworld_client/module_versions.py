@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governor import read_record
+from agentworld_client.governance import read_record
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_core.world.modules.records import ActiveRecord, RegistryRecord

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from agentworld_client.system_errors import reason_of, remedy_of
+from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.messages import GENESIS_LIMIT, Genesis

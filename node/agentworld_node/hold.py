@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Paused
 from agentworld_node.async_tools import rest

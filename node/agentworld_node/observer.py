@@ -20,9 +20,9 @@ from typing import Any
 from aiohttp import web
 
 from agentworld_client import keys
-from agentworld_client.extras import libp2p_notice
-from agentworld_client.files import write_whole
-from agentworld_client.system_errors import system_refused
+from agentworld_client.util.extras import libp2p_notice
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import system_refused
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (

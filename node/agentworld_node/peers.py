@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.discovery import key_of_block
 from agentworld_core.ids import providers_key
 from agentworld_node.node import Node

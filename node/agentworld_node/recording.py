@@ -10,8 +10,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from agentworld.modules import engine
-from agentworld_client.archive import BLOCK_LIMIT, ArchiveSource
-from agentworld_client.files import write_whole
+from agentworld_client.audit.archive import BLOCK_LIMIT, ArchiveSource
+from agentworld_client.util.files import write_whole
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis

@@ -13,8 +13,8 @@ import os
 import stat
 from pathlib import Path
 
-from agentworld_client.files import written_whole
-from agentworld_client.system_errors import reason_of, remedy_of
+from agentworld_client.util.files import written_whole
+from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import digest
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from agentworld_client import conditions as reasons
+from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.planning.cluster import WORLD_LABEL
 from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable
 from typing import Protocol
 
-from agentworld_client.clock import lease_time
+from agentworld_client.util.clock import lease_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite, lease_spec, record_of
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError, NotLeading

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from agentworld_client.extras import native_notice
+from agentworld_client.util.extras import native_notice
 
 ROOT = Path(__file__).parents[2]
 PAGE, README = "docs/performance.md", "README.md"

@@ -18,8 +18,8 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from agentworld_client.archive import ArchiveSource
-from agentworld_client.verifier import Verifier
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.verifier import Verifier
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, InvalidModule
 from agentworld_sandbox import WasmSandbox

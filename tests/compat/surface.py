@@ -44,7 +44,10 @@ def surface(*, whole: bool = True) -> dict[str, str]:
     Unless it is ``whole``, what a module has from another one is only named, since the other one tells its form.
     """
     modules = {module.__name__: module for module in _public_modules()}
-    python = dict(form for module in modules.values() for form in _names_in(module, modules.keys(), whole=whole))
+    moved = getattr(sys.modules.get("agentworld_client._moved"), "MOVED", {})
+    modules |= {old: importlib.import_module(old) for old in moved}
+    public = {module.__name__ for module in modules.values()}
+    python = dict(form for path, module in modules.items() for form in _names_in(path, module, public, whole=whole))
     return dict([*python.items(), *_commands(), *_routes(), *_metrics()])
 
 
@@ -120,7 +123,7 @@ def _public_modules() -> Iterator[ModuleType]:
         yield importlib.import_module(f"agentworld_core.{name}")
 
 
-def _names_in(module: ModuleType, public: Set[str], *, whole: bool) -> Forms:
+def _names_in(path: str, module: ModuleType, public: Set[str], *, whole: bool) -> Forms:
     """Yields what a module defines, and of what it imports the names whose own module is public, too."""
     imported = {}
     for node in ast.walk(ast.parse(inspect.getsource(module))):
@@ -131,9 +134,9 @@ def _names_in(module: ModuleType, public: Set[str], *, whole: bool) -> Forms:
         if name.startswith("_") or isinstance(value, ModuleType) or imported.get(name, module.__name__) not in public:
             continue
         is_told = whole or name not in imported
-        yield f"{module.__name__}.{name}", _form(value) if is_told else IMPORTED
+        yield f"{path}.{name}", _form(value) if is_told else IMPORTED
         if is_told and inspect.isclass(value) and value.__module__.startswith("agentworld"):
-            yield from _members(f"{module.__name__}.{name}", value)
+            yield from _members(f"{path}.{name}", value)
 
 
 def _members(name: str, value: type) -> Forms:

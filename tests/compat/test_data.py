@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.archive import ArchiveSource
-from agentworld_client.verifier import Verifier
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.verifier import Verifier
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.world.modules.records import ModuleStateRecord
 from agentworld_node.alerts.queue import RULES, AlertQueue

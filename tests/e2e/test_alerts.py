@@ -8,7 +8,7 @@ from json import loads
 
 import pytest
 
-from agentworld_client.clock import unix_ms
+from agentworld_client.util.clock import unix_ms
 from localcluster.images import from_scratch
 from tests.e2e.alertmanager import alertmanager_command, alertmanager_root
 from tests.e2e.kube import IMAGES, PATIENCE_SECONDS, SYSTEM, Body, Cluster, Namespace, RunningWorld, wait_until, world

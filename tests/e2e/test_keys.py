@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from agentworld_client import keys
-from agentworld_client.clock import unix_ms
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.messages import Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
 from tests.e2e.kube import PATIENCE_SECONDS, Namespace, RunningWorld, metrics, wait_until, world

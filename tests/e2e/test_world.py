@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from agentworld_client import keys
+from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_client.verifier import BundleStore, VerificationReport, Verifier
 from agentworld_sandbox import WasmSandbox
 from tests.e2e.kube import PATIENCE_SECONDS, Cluster, Namespace, Refused, RunningWorld, in_sync, wait_until, world
 from tests.e2e.traffic import Traffic, assert_each_once, commit

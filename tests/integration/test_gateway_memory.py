@@ -26,7 +26,7 @@ import aiohttp
 import pytest
 
 from agentworld_client.submit import Agent
-from agentworld_client.system_errors import raise_open_files
+from agentworld_client.util.os_errors import raise_open_files
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api.connections import MAX_CONNECTIONS

@@ -20,7 +20,7 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.types import ToolListChangedNotification
 
 from agentworld_client.agent import connect
-from agentworld_client.files import user_folder
+from agentworld_client.util.files import user_folder
 from tests.integration.test_developing import session
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, until, world
 

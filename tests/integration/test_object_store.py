@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.object_store import in_folder, opened
+from agentworld_client.bucket.object_store import in_folder, opened
 from agentworld_core.errors import NotAvailable
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import block_hash_of

@@ -10,7 +10,7 @@ from typing import Any
 import pyrage
 import yaml
 
-from agentworld_client.bucket_pages import PAGE
+from agentworld_client.bucket.layout import PAGE
 from agentworld_node.local.processes import free_port
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, until, verify, world

@@ -13,9 +13,9 @@ import pytest
 import yaml
 
 from agentworld.world import World
-from agentworld_client.clock import unix_ms
 from agentworld_client.keys import generate, save
-from agentworld_client.restored import Restored
+from agentworld_client.util.clock import unix_ms
+from agentworld_control.restore.handoff import Restored
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import as_manifest

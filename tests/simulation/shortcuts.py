@@ -10,7 +10,7 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_client import membership_driver
+from agentworld_control import membership as membership_driver
 from agentworld_core import codec, native, signing
 from agentworld_core.consensus import certificates
 from agentworld_core.hashing import digest

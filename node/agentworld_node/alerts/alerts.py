@@ -11,8 +11,8 @@ import logging
 from functools import partial
 from typing import Any
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.status import AlertsState, ReplayState, SinkState
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand, check_command
 from agentworld_core.alerts.delivery import Counters
 from agentworld_core.alerts.redelivery import Advice, RedeliveryPolicy, RedeliveryRecord, advise, later, next_run_ms

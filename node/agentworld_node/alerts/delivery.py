@@ -19,8 +19,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.status import AlertsState, LastAlert, SinkState
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.delivery import pause_ms
 from agentworld_core.alerts.rules import Alert, Finding, OpenAlert, Subject, raise_alerts
 from agentworld_core.alerts.sinks import Seat, name_sinks

@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 
-from agentworld_client.clock import unix_ms
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.rules import CRITICAL, WARN, Finding, OpenAlert, Subject, comparison_findings
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED

@@ -21,8 +21,8 @@ from typing import Any
 
 import aiohttp
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.errors import retry_after_header_ms, unreachable
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable

@@ -16,7 +16,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agentworld_client.documents import document, receipt_document
+from agentworld_client.json_format import document, receipt_document
 from agentworld_client.signed_status import MAX_NONCE_CHARACTERS, NONCE_HEADER, sign_status
 from agentworld_core.alerts.commands import AlertsCommand
 from agentworld_core.codec import decode_value, encode, encode_value

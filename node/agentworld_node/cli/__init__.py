@@ -35,7 +35,7 @@ def _main(name: str) -> None:
     import io
     import signal
 
-    from agentworld_client.extras import need_extra
+    from agentworld_client.util.extras import need_extra
 
     # What is imported stays: looking for garbage in it every 700 objects takes a tenth of the time.
     gc.set_threshold(30_000)

@@ -17,12 +17,12 @@ from agentworld_client import clock_skew
 from agentworld_client import keys as key_files
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
-from agentworld_client.conditions import listing
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient, newest
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
+from agentworld_control.conditions import listing
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope, Genesis

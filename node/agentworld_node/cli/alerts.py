@@ -11,9 +11,9 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_client import keys as key_files
-from agentworld_client.clock import unix_ms
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, VALID_MS, AlertsCommand
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.membership.directory import find_member

@@ -23,7 +23,7 @@ from typing import Annotated, Any, TypeVar, get_args
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from agentworld_client.redaction import redact_urls
+from agentworld_client.util.redaction import redact_urls
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat, NotAvailable, TimedOut

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from agentworld_client.clock import parse_time, unix_ms
+from agentworld_client.util.clock import parse_time, unix_ms
 from agentworld_core.errors import Unauthorized
 from agentworld_node.cli.kubectl import Kubectl
 

@@ -10,10 +10,10 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.clock import moment_text
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.files import written_whole
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import moment_text
+from agentworld_client.util.files import written_whole
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.genesis import genesis_hash as hash_of

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 import typer
 from rich.markup import escape
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.consensus.status import IDLE
 from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
 from agentworld_core.signing import add_signature

@@ -24,10 +24,10 @@ from agentworld_client.description import actions_of, described_by, example
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.events import Event
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governor import Governor, read_record
+from agentworld_client.governance import Governor, read_record
 from agentworld_client.module_versions import find_free_version
 from agentworld_client.submit import Agent
-from agentworld_client.system_errors import raise_open_files
+from agentworld_client.util.os_errors import raise_open_files
 from agentworld_core.errors import (
     AgentWorldError,
     InvalidField,

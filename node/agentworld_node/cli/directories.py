@@ -9,10 +9,10 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.documents import document
+from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.verifier import VerificationReport, Verifier
+from agentworld_client.json_format import document
 from agentworld_core.codec import decode, schema_number
 from agentworld_core.errors import NotFound, TimedOut
 from agentworld_core.ledger.chain import ChainLinks, ScheduledDirectory

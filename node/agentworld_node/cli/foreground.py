@@ -16,7 +16,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from agentworld_client.system_errors import LoopErrors, raise_open_files
+from agentworld_client.util.os_errors import LoopErrors, raise_open_files
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text import parse_json

@@ -10,9 +10,9 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.futures import name_of
-from agentworld_client.history import chain_at
-from agentworld_client.inspector import check_trusted
+from agentworld_client.audit.fork_comparison import name_of
+from agentworld_client.audit.history import chain_at
+from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField

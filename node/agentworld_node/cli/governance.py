@@ -13,7 +13,7 @@ import typer
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governor import (
+from agentworld_client.governance import (
     Governor,
     doubtful_kinds,
     new_manifests,
@@ -22,7 +22,7 @@ from agentworld_client.governor import (
     read_record,
 )
 from agentworld_client.module_versions import choose_version
-from agentworld_client.proposed import changes_for_clients
+from agentworld_client.proposal_diff import changes_for_clients
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized, Unsupported
 from agentworld_core.ids import check_id
 from agentworld_core.manifests.fields import parse_quantity

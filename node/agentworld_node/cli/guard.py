@@ -23,7 +23,7 @@ def guarded(run: Callable[[], object]) -> None:
     except Exception as error:
         if os.environ.get("AGENTWORLD_DEBUG"):
             raise
-        from agentworld_client.system_errors import system_refused
+        from agentworld_client.util.os_errors import system_refused
         from agentworld_node.cli.output import print_error
 
         unexpected = AgentWorldError(

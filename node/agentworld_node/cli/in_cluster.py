@@ -12,12 +12,12 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import timestamp, unix_ms
-from agentworld_client.conditions import TRUE
 from agentworld_client.errors import GatewayUnreachable
-from agentworld_client.judge import is_expected
 from agentworld_client.status import StorageSummary
+from agentworld_client.util.clock import timestamp, unix_ms
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import TRUE
+from agentworld_control.health import is_expected
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import read

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 from rich.markup import escape
 
-from agentworld_client.inspector import Inspector
+from agentworld_client.audit.inspector import Inspector
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ids import check_id

@@ -12,11 +12,11 @@ from typing import Annotated, Any
 import typer
 
 from agentworld_client.agent import ConnectedAgent, connect
-from agentworld_client.extras import need_extra
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.mcp_tokens import create_secret_if_new, current_token, renew_token
-from agentworld_client.records import check, state_reader
-from agentworld_client.system_errors import raise_open_files, reason_of
+from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+from agentworld_client.mcp.transcript import check, state_reader
+from agentworld_client.util.extras import need_extra
+from agentworld_client.util.os_errors import raise_open_files, reason_of
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ordering.rate import RateLimit
@@ -60,7 +60,7 @@ async def mcp(
     address and a token for each agent, and serves until it is interrupted. Agents that are new are registered.
     """
     need_extra("mcp", "mcp")
-    from agentworld_client.mcp_server import listen, serving, url_of
+    from agentworld_client.mcp.server import listen, serving, url_of
 
     names = [name.strip() for some in agents for name in some.split(",")]
     if port is None and len(names) > 1 and not renew:

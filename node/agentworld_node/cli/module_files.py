@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.governor import manifest_for
+from agentworld_client.governance import manifest_for
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.text import decode_text

@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from pathlib import Path
 
-from agentworld_client.files import write_whole
+from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.world.modules.reading import READABLE, Reader

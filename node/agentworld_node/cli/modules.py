@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.files import write_whole
+from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
 from agentworld_core.hashing import content_id

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from agentworld_client.system_errors import LoopErrors, raise_open_files
+from agentworld_client.util.os_errors import LoopErrors, raise_open_files
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.cli.app import INTERRUPTED, NODE_DATA, Answer, OutputOption, app, command, typed_hash
 from agentworld_node.cli.commands import print_line

@@ -12,8 +12,8 @@ import rich.text
 from rich.console import Console
 from rich.text import Text
 
-from agentworld_client.clock import moment_text
-from agentworld_client.redaction import redact_urls
+from agentworld_client.util.clock import moment_text
+from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
 from agentworld_core.terminal import visible

@@ -15,11 +15,11 @@ import typer
 import yaml
 
 from agentworld_client import clock_skew
-from agentworld_client.clock import unix_ms
-from agentworld_client.files import write_whole
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.party import card_of, invitation_to
-from agentworld_client.system_errors import system_refused
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import system_refused
+from agentworld_control.party import card_of, invitation_to
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, TooLarge

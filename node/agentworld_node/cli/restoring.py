@@ -15,9 +15,9 @@ import typer
 import yaml
 from rich.text import Text
 
-from agentworld_client.bucket_source import BucketSource, find_genesis
-from agentworld_client.object_store import opened
-from agentworld_client.verifier import VerificationReport
+from agentworld_client.audit.verifier import VerificationReport
+from agentworld_client.bucket.object_store import opened
+from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.delivery_spec import SecretName

@@ -14,9 +14,9 @@ from typing import Annotated, cast
 import typer
 
 from agentworld_client import keys as key_files
-from agentworld_client.clock import unix_ms
-from agentworld_client.files import write_whole
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.files import write_whole
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.genesis import genesis_hash

@@ -24,9 +24,9 @@ import typer
 import yaml
 from rich.markup import escape
 
-from agentworld_client.extras import native_notice
-from agentworld_client.files import write_whole
-from agentworld_client.system_errors import LoopErrors, raise_open_files
+from agentworld_client.util.extras import native_notice
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import LoopErrors, raise_open_files
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ids import check_id

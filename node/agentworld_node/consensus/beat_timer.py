@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from agentworld_client.clock import monotonic_ms, world_ms
+from agentworld_client.util.clock import monotonic_ms, world_ms
 from agentworld_core.ledger.assembly import time_before_beat
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.omissions import BEAT_RETRY_MS

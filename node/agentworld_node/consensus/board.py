@@ -10,7 +10,7 @@ import dataclasses
 from collections import Counter
 from functools import cached_property
 
-from agentworld_client.clock import monotonic_ms, world_ms
+from agentworld_client.util.clock import monotonic_ms, world_ms
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld

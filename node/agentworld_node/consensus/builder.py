@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import Sequence
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.assembly import Assembly, assemble_block, count_fitting, time_before_beat

@@ -12,7 +12,7 @@ import contextlib
 import time
 from collections.abc import Iterator
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ledger.deadline import Clock
 from agentworld_core.ledger.pacing import is_starved
 

@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 from collections.abc import Callable
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.status import ConsensusSnapshot, HeightView, ProgressVerdict, verdict
 from agentworld_core.dataclass import dataclass

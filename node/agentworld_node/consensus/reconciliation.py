@@ -15,8 +15,8 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.status import MemberRevocations, Reconciliation
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import decode, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.events import Event, MissingReportsWaived, PeersAsked, VoteReportReceived

@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
-from agentworld_client.clock import monotonic_ms, unix_ms, world_ms
+from agentworld_client.util.clock import monotonic_ms, unix_ms, world_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (

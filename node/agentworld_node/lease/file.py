@@ -15,8 +15,8 @@ import os
 import time
 from pathlib import Path
 
-from agentworld_client.files import sync_folder
-from agentworld_client.system_errors import reason_of, remedy_of
+from agentworld_client.util.files import sync_folder
+from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
 from agentworld_node.async_tools import rest

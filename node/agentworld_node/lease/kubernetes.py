@@ -17,7 +17,7 @@ from typing import Any
 import pykube
 import requests
 
-from agentworld_client.clock import lease_time
+from agentworld_client.util.clock import lease_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite, lease_spec, record_of

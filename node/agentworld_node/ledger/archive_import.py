@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from agentworld_client.archive import ArchiveSource
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.source import WorldSource
-from agentworld_client.verifier import VerificationReport, Verifier
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_core.ledger.block import Execution, block_hash_of
 from agentworld_core.ledger.chain import ChainLinks

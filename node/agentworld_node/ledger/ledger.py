@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.documents import lazy_events_document
 from agentworld_client.events import EventKeys
+from agentworld_client.json_format import lazy_events_document
 from agentworld_core.codec import array_head, decode, encode
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.consensus.status import WriteProblem

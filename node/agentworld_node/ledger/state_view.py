@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from agentworld_client.documents import document
 from agentworld_client.events import module_state
+from agentworld_client.json_format import document
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.chain import ChainState

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.extras import libp2p_notice
-from agentworld_client.membership_driver import time_of_manifest
+from agentworld_client.util.extras import libp2p_notice
+from agentworld_control.membership import time_of_manifest
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import fields_of, set_fields

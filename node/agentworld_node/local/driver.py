@@ -12,17 +12,17 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import monotonic_ms, unix_ms
 from agentworld_client.clock_skew import ClockSkew
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.home import Signed
-from agentworld_client.judge import Situation
-from agentworld_client.kept_keys import as_applied, seal
-from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
-from agentworld_client.signatures import draft_of_genesis, governance_signers, make_genesis, with_signatures
 from agentworld_client.startup import round_progress
 from agentworld_client.status import NodeStatus, height_to_have, reached_height
+from agentworld_client.util.clock import monotonic_ms, unix_ms
+from agentworld_control import conditions as reasons
+from agentworld_control.backend import Signed
+from agentworld_control.health import Situation
+from agentworld_control.membership import MembershipPass, Observation, drive_membership
+from agentworld_control.restore.key_backup import as_applied, seal
+from agentworld_control.signature_collector import draft_of_genesis, governance_signers, make_genesis, with_signatures
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ids import peer_id_of
@@ -259,7 +259,7 @@ def has_left(node: NodePlan, seen: Pass) -> bool:
 
 
 class MachineHome:
-    """Gives the membership driver the keys and documents of a folder (``agentworld_client.home.Home``)."""
+    """Gives the membership driver the keys and documents of a folder (``agentworld_control.backend.Home``)."""
 
     def __init__(self, folder: WorldFolder, poller: StatusPoller, topology: Topology):
         self._folder = folder

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from typing import cast
 
 from agentworld_client.clock_skew import find_skews
-from agentworld_client.signatures import governance_signers
+from agentworld_control.signature_collector import governance_signers
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
 from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes

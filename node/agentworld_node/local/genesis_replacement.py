@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from agentworld_client.system_errors import system_refused
+from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField
 from agentworld_node.ledger.data_folder import read_world
 from agentworld_node.storage.audit_log import AUDIT

@@ -7,9 +7,9 @@ import dataclasses
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.clock import monotonic_ms
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.system_errors import system_refused
+from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.util.os_errors import system_refused
 from agentworld_core.errors import InvalidField, TimedOut
 from agentworld_node.hold import HOLD_FILE, LOOK_SECONDS, Hold, encoded
 from agentworld_node.local.home import write_file

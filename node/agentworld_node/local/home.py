@@ -47,10 +47,10 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
-from agentworld_client.files import write_whole
-from agentworld_client.home import Signed, needs_new_key
-from agentworld_client.kept_keys import Kept, KeptKey
-from agentworld_client.system_errors import reason_of, remedy_of, system_refused
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
+from agentworld_control.backend import Signed, needs_new_key
+from agentworld_control.restore.key_backup import Kept, KeptKey
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.ids import peer_id_of

@@ -12,8 +12,8 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.files import write_whole
-from agentworld_client.system_errors import reason_of, system_refused
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import reason_of, system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_node.local.door import Door

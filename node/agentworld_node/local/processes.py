@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from agentworld_client.system_errors import explained
+from agentworld_client.util.os_errors import explained
 from agentworld_core.errors import NotAvailable
 from agentworld_node.local.home import write_file
 

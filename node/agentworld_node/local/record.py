@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar
 
-from agentworld_client.system_errors import system_refused
+from agentworld_client.util.os_errors import system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_node.local.home import write_file

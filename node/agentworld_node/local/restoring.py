@@ -12,15 +12,15 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.bucket_copy import Copy, check_voters, find_copy, identity_secrets, last_directory
-from agentworld_client.bucket_source import BucketSource
-from agentworld_client.clock import timestamp, unix_ms
-from agentworld_client.home import Signed
-from agentworld_client.kept_keys import Kept
-from agentworld_client.renewal import keys_to_go_on, renew_validators
-from agentworld_client.restored import Restored
-from agentworld_client.unsigned_copy import members_lacking, world_named
-from agentworld_client.verifier import VerificationReport
+from agentworld_client.audit.verifier import VerificationReport
+from agentworld_client.bucket.source import BucketSource
+from agentworld_client.util.clock import timestamp, unix_ms
+from agentworld_control.backend import Signed
+from agentworld_control.restore.handoff import Restored
+from agentworld_control.restore.key_backup import Kept
+from agentworld_control.restore.rekey import keys_to_go_on, renew_validators
+from agentworld_control.restore.restore_point import Copy, check_voters, find_copy, identity_secrets, last_directory
+from agentworld_control.restore.unsigned_backup import members_lacking, world_named
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World

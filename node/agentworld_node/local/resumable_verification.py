@@ -12,11 +12,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.files import user_folder, write_whole
 from agentworld_client.source import WorldSource
-from agentworld_client.verifier import Verifier
+from agentworld_client.util.clock import monotonic_ms
+from agentworld_client.util.files import user_folder, write_whole
 from agentworld_core.codec import decode, decode_value, encode, encode_value
 from agentworld_core.consensus.certificates import round_of
 from agentworld_core.dataclass import dataclass

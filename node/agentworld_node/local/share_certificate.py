@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agentworld_client.files import write_whole
+from agentworld_client.util.files import write_whole
 from agentworld_core.errors import NotAvailable
 
 _VALIDITY = datetime.timedelta(days=800)  # Apple's systems accept at most 825 days.

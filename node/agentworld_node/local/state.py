@@ -6,9 +6,9 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client import conditions as reasons
 from agentworld_client.startup import round_progress
 from agentworld_client.status import StorageSummary
+from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 
 UNSIGNED_PHASE = "Unsigned"

@@ -17,13 +17,13 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import unix_ms
-from agentworld_client.conditions import dated, true
-from agentworld_client.extras import libp2p_notice
-from agentworld_client.governor import doubtful_kinds
-from agentworld_client.judge import about_manifests, mark_unobserved, no_such_key
-from agentworld_client.system_errors import SystemRefused, explained
+from agentworld_client.governance import doubtful_kinds
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.extras import libp2p_notice
+from agentworld_client.util.os_errors import SystemRefused, explained
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import dated, true
+from agentworld_control.health import about_manifests, mark_unobserved, no_such_key
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World

@@ -15,8 +15,8 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from agentworld_client.extras import libp2p_notice
-from agentworld_client.system_errors import reason_of, remedy_of
+from agentworld_client.util.extras import libp2p_notice
+from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut, TooLarge
 from agentworld_core.ids import check_peer_id, peer_id_of

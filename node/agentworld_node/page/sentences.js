@@ -1,4 +1,4 @@
-// Made by hack/generate-wire-docs of agentworld_client/sentences.py.
+// Made by hack/generate-wire-docs of agentworld_client/event_text.py.
 
 export const SENTENCES = {
   "agent.registered": "[{agent_id} ]joined at {position}",

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.clock import unix_ms
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.audit import APPLIED, LOG, REFUSED, AuditChain, is_entry, to_line
 from agentworld_core.ordering.rate import RateLimit, RateLimiter

@@ -6,7 +6,7 @@ import errno
 import shlex
 from pathlib import Path
 
-from agentworld_client.system_errors import remedy_of
+from agentworld_client.util.os_errors import remedy_of
 from agentworld_core.errors import (
     AgentWorldError,
     Busy,

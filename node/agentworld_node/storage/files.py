@@ -13,7 +13,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.files import sync_file, sync_folder
+from agentworld_client.util.files import sync_file, sync_folder
 from agentworld_node.storage.errors import FolderLocked, StorageFailed
 
 

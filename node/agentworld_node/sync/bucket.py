@@ -11,10 +11,10 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
-from agentworld_client.bucket_pages import PAGE, blob_name, first_on_page
-from agentworld_client.bucket_source import BucketSource
-from agentworld_client.clock import unix_ms
-from agentworld_client.object_store import ChecksumWanted, ObjectStore, opened
+from agentworld_client.bucket.layout import PAGE, blob_name, first_on_page
+from agentworld_client.bucket.object_store import ChecksumWanted, ObjectStore, opened
+from agentworld_client.bucket.source import BucketSource
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.world_spec import ObjectStoreSpec

@@ -8,8 +8,8 @@ import dataclasses
 import random
 from collections.abc import Iterator, Mapping, Sequence
 
-from agentworld_client.bucket_pages import PAGE, ROW_BYTES, Row, encode_page, first_on_page, page_name, read_page
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket.layout import PAGE, ROW_BYTES, Row, encode_page, first_on_page, page_name, read_page
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable

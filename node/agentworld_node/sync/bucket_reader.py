@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from agentworld_client.bucket_source import BucketSource
-from agentworld_client.object_store import Secrets, in_folder, opened
+from agentworld_client.bucket.object_store import Secrets, in_folder, opened
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.content import DATA_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from agentworld_client.clock import monotonic_ms, unix_ms
 from agentworld_client.clock_skew import MAX_SKEW_MS, REMEDY, ClockSkew
+from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import protocol

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import protocol
 from agentworld_core.ledger.genesis import genesis_hash

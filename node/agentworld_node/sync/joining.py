@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Annotated
 
-from agentworld_client.bucket_source import BucketSource
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.codec import Hash, decode, encode, items_up_to, message
 from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.dataclass import dataclass

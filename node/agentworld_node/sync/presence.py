@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
-from agentworld_client.clock import monotonic_ms
 from agentworld_client.status import MemberSeen
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.messages import Member
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.port import Network

@@ -13,8 +13,8 @@ import logging
 import time
 from collections.abc import AsyncIterator, Sequence
 
-from agentworld_client.bucket_source import AT_ONCE, BucketSource
-from agentworld_client.object_store import explained_errors, opened
+from agentworld_client.bucket.object_store import explained_errors, opened
+from agentworld_client.bucket.source import AT_ONCE, BucketSource
 from agentworld_core.codec import encode
 from agentworld_core.content import DATA_BYTES
 from agentworld_core.dataclass import dataclass

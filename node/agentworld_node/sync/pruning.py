@@ -21,7 +21,7 @@ import random
 import time
 from collections.abc import Sequence
 
-from agentworld_client.bucket_pages import (
+from agentworld_client.bucket.layout import (
     PAGE,
     ROW_BYTES,
     Row,
@@ -32,8 +32,8 @@ from agentworld_client.bucket_pages import (
     read_page,
     verified_page_name,
 )
-from agentworld_client.bucket_source import BucketSource
-from agentworld_client.object_store import ChecksumWanted, ObjectStore, opened
+from agentworld_client.bucket.object_store import ChecksumWanted, ObjectStore, opened
+from agentworld_client.bucket.source import BucketSource
 from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge

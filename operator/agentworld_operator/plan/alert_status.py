@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.clock import timestamp
 from agentworld_client.status import AlertsState
+from agentworld_client.util.clock import timestamp
 from agentworld_core.alerts.redelivery import RedeliveryRecord, later, next_run_ms
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.statuses import MAX_ALERT_CODE

@@ -6,9 +6,9 @@ import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from agentworld_client import conditions as reasons
-from agentworld_client.judge import Situation
 from agentworld_client.status import CONTINUE_AT, Head, NodeStatus, StorageSummary, have_all, reached_height
+from agentworld_control import conditions as reasons
+from agentworld_control.health import Situation
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import as_manifest

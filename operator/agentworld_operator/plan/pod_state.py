@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client import conditions as reasons
+from agentworld_control import conditions as reasons
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT

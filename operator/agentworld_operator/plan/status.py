@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import timestamp
-from agentworld_client.conditions import TRUE, Condition, false, true, unknown
-from agentworld_client.judge import STALLED_MS, mark_unobserved
 from agentworld_client.status import SYNCING, NodeStatus
+from agentworld_client.util.clock import timestamp
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import TRUE, Condition, false, true, unknown
+from agentworld_control.health import STALLED_MS, mark_unobserved
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST

@@ -8,11 +8,11 @@ import logging
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 
-from agentworld_client.bucket_copy import Copy, find_copy
-from agentworld_client.bucket_source import BucketSource, find_genesis
-from agentworld_client.object_store import ObjectStore, opened
-from agentworld_client.renewal import keys_to_go_on
-from agentworld_client.restored import Restored
+from agentworld_client.bucket.object_store import ObjectStore, opened
+from agentworld_client.bucket.source import BucketSource, find_genesis
+from agentworld_control.restore.handoff import Restored
+from agentworld_control.restore.rekey import keys_to_go_on
+from agentworld_control.restore.restore_point import Copy, find_copy
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretEntry

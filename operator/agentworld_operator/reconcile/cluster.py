@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 import json
 
-from agentworld_client import conditions as reasons
+from agentworld_control import conditions as reasons
 from agentworld_core.manifests.fields import set_fields
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member

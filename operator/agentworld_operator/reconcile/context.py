@@ -9,9 +9,9 @@ from typing import Any
 
 import aiohttp
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.membership_driver import MembershipPass
+from agentworld_client.util.clock import unix_ms
+from agentworld_control.membership import MembershipPass
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World

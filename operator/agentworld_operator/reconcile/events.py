@@ -7,9 +7,9 @@ import logging
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import timestamp
-from agentworld_client.conditions import FALSE, TRUE
+from agentworld_client.util.clock import timestamp
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import FALSE, TRUE
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context

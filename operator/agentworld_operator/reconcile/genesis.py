@@ -11,7 +11,7 @@ import dataclasses
 import logging
 from collections.abc import Mapping
 
-from agentworld_client.signatures import draft_of_genesis, make_genesis, with_signatures
+from agentworld_control.signature_collector import draft_of_genesis, make_genesis, with_signatures
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField

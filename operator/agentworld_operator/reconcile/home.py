@@ -11,8 +11,8 @@ import logging
 from collections.abc import Collection, Mapping, Sequence
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.home import Signed, needs_new_key
 from agentworld_client.keys import generate
+from agentworld_control.backend import Signed, needs_new_key
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import peer_id_of
@@ -37,7 +37,7 @@ _REVOCATION = "revocation-"
 
 
 class KubernetesHome:
-    """Keys, identities, signed documents and nodes of one world during one reconcile (``agentworld_client.home.Home``).
+    """Keys, identities, signed documents and nodes of one world during one reconcile (``agentworld_control.backend.Home``).
 
     ``held`` are the generations of each MembershipKey, ``identities`` and their ``peer_ids`` those
     of the validators that have one, ``pods`` what may be asked, as it was when the pass began.

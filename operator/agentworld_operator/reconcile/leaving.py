@@ -6,8 +6,8 @@ import dataclasses
 import logging
 from collections.abc import Sequence
 
-from agentworld_client import conditions as reasons
 from agentworld_client.status import CONTINUE_AT
+from agentworld_control import conditions as reasons
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
 from agentworld_core.planning.cluster import IMPLIED_LABEL, VALIDATOR_LABEL, Topology, is_surplus

@@ -8,9 +8,9 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from agentworld_client.membership_driver import follow_directories
 from agentworld_client.startup import Startup, round_progress
 from agentworld_client.status import NodeStatus
+from agentworld_control.membership import follow_directories
 from agentworld_core.consensus.equivocation import check_equivocation, evidence_id
 from agentworld_core.errors import AgentWorldError, InvalidSignature
 from agentworld_core.manifests.fields import InvalidManifest

@@ -14,9 +14,9 @@ import dataclasses
 import logging
 from collections.abc import Mapping
 
-from agentworld_client import conditions as reasons
-from agentworld_client.clock import lease_time
 from agentworld_client.status import AlertsState, NodeStatus
+from agentworld_client.util.clock import lease_time
+from agentworld_control import conditions as reasons
 from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
 from agentworld_core.alerts.redelivery import RedeliveryRecord, next_run_ms
 from agentworld_core.errors import AgentWorldError

@@ -11,8 +11,8 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client import conditions as reasons
-from agentworld_client.conditions import TRUE
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import TRUE
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_operator.errors import KubernetesError

@@ -6,10 +6,10 @@ import dataclasses
 import json
 import logging
 
-from agentworld_client import conditions as reasons
-from agentworld_client.bucket_copy import identity_secrets
-from agentworld_client.conditions import listing
-from agentworld_client.restored import Restored, restored_secret
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import listing
+from agentworld_control.restore.handoff import Restored, restored_secret
+from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id

@@ -7,8 +7,8 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_client.kept_keys import Kept, KeptKey, as_applied, seal
-from agentworld_client.signatures import governance_signers
+from agentworld_control.restore.key_backup import Kept, KeptKey, as_applied, seal
+from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.planning.cluster import IMPLIED_LABEL
 from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings, SealedKeys

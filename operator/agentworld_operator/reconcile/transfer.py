@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import logging
 
-from agentworld_client import conditions as reasons
-from agentworld_client.conditions import listing
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.signatures import sign_for_governance
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import listing
+from agentworld_control.signature_collector import sign_for_governance
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import check_threshold, find_member

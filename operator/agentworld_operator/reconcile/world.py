@@ -10,10 +10,10 @@ import asyncio
 import dataclasses
 from collections.abc import Mapping
 
-from agentworld_client import conditions as reasons
-from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
-from agentworld_client.party import card_of
 from agentworld_client.status import STOPPING, height_to_have
+from agentworld_control import conditions as reasons
+from agentworld_control.membership import MembershipPass, Observation, drive_membership
+from agentworld_control.party import card_of
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass

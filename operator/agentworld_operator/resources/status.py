@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from agentworld_client.clock import parse_time
-from agentworld_client.conditions import Condition, dated
+from agentworld_client.util.clock import parse_time
+from agentworld_control.conditions import Condition, dated
 from agentworld_core.manifests.fields import fitted
 
 

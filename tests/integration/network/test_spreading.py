@@ -185,7 +185,7 @@ async def test_libp2p_comes_and_goes_while_the_streams_stay(nets: Group) -> None
 async def test_a_node_without_the_package_says_so_once_and_goes_on(
     nets: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("agentworld_client.extras.find_spec", lambda _name: None)
+    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda _name: None)
     monkeypatch.setitem(sys.modules, "agentworld_node.network.libp2p", None)
     one, two = nets.make(kind="both"), nets.make(kind="tls")
     for network in (one, two):

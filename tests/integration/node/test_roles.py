@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_client.verifier import Verifier
 from agentworld_core.codec import decode, encode
 from agentworld_core.content import QUESTION_BYTES, Contents, GetContents
 from agentworld_core.ledger.block import load_manifest

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from obstore.store import LocalStore
 
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.world_spec import StorageSpec
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.files import FileSystem

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.bucket_pages import blob_name
+from agentworld_client.bucket.layout import blob_name
 from agentworld_node.ledger.blocks import results_of
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agentworld_client.clock import unix_ms
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
 from agentworld_core.alerts.delivery import CAPACITY, RETRY_LIMIT
 from agentworld_core.alerts.redelivery import RedeliveryRecord

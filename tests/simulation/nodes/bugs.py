@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from agentworld_client import clock, membership_driver
+from agentworld_client.util import clock
+from agentworld_control import membership as membership_driver
 from agentworld_core.alerts.commands import check_command
 from agentworld_core.alerts.redelivery import RedeliveryPolicy
 from agentworld_core.codec import encode_value

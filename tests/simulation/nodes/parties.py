@@ -15,11 +15,11 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any
 
 from agentworld_client import keys as key_files
-from agentworld_client.clock import unix_ms
-from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
-from agentworld_client.party import card_of
-from agentworld_client.signatures import governance_signers
 from agentworld_client.status import NodeStatus
+from agentworld_client.util.clock import unix_ms
+from agentworld_control.membership import MembershipPass, Observation, drive_membership
+from agentworld_control.party import card_of
+from agentworld_control.signature_collector import governance_signers
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound
 from agentworld_core.manifests.resources import MembershipKey

@@ -18,7 +18,7 @@ from agentworld.experiments import batch_run
 from agentworld.pettingzoo import WorldEnv
 from agentworld.world import RuleFailed, RuleFailedWarning, World
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.mcp_server import serving
+from agentworld_client.mcp.server import serving
 
 POND = """from agentworld import emit, every_beat, on, on_event, remove, rows, start
 

@@ -10,8 +10,8 @@ import pytest
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.living import Watch, told
-from agentworld_client.records import Record
+from agentworld_client.mcp.player import Watch, told
+from agentworld_client.mcp.transcript import Record
 from agentworld_core.errors import Unauthorized
 from agentworld_core.signing import Ed25519Signer
 

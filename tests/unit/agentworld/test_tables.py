@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from agentworld.experiments import batch_run
 from agentworld.world import BEGINNING_MS, World
-from agentworld_client.columns import merge_columns
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.columns import merge_columns
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli import auditing
 from agentworld_node.cli.app import app

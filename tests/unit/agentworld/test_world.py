@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from agentworld.world import BEGINNING_MS, RuleFailedWarning, World
-from agentworld_client.archive import ArchiveSource
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.verifier import Verifier
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound, WrongWorld
 from agentworld_sandbox import WasmSandbox
 

@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.archive import ArchiveSource
-from agentworld_client.archive_file import ArchiveDamaged, ArchiveWriter, file_hash
-from agentworld_client.changes import changes_between
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveWriter, file_hash
+from agentworld_client.audit.export import ExportReport, export
+from agentworld_client.audit.inspector import Inspector
+from agentworld_client.audit.state_diff import changes_between
+from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.export import ExportReport, export
-from agentworld_client.inspector import Inspector
-from agentworld_client.verifier import VerificationReport, Verifier
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NewerFormat, NotAvailable, NotFound
 from agentworld_core.ledger.audit_files import (

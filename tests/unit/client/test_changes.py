@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from agentworld_client.changes import Changes, changes_between
+from agentworld_client.audit.state_diff import Changes, changes_between
 from agentworld_client.errors import VerificationFailed
 from agentworld_core.errors import NotAvailable
 from agentworld_core.world.tree import Tree

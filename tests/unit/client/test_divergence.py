@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from agentworld_client.divergence import Comparison, compare
+from agentworld_client.audit.divergence import Comparison, compare
 from agentworld_client.errors import VerificationFailed
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ledger.block import execute

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.extras import libp2p_notice, native_notice, need_extra
+from agentworld_client.util.extras import libp2p_notice, native_notice, need_extra
 from agentworld_core import native
 
 Advice = Callable[..., str]
@@ -73,7 +73,7 @@ def test_a_package_that_came_from_an_index_is_looked_for_in_none(advice: Advice)
 
 def test_libp2p_is_installed_without_what_pip_cannot_install(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
     assert libp2p_notice() == ""
-    monkeypatch.setattr("agentworld_client.extras.find_spec", lambda name: None if name == "libp2p" else name)
+    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
     command = shlex.split(libp2p_notice().partition("install it: ")[2])
@@ -103,5 +103,5 @@ def test_a_pip_of_another_environment_is_not_named(
 @pytest.mark.slow
 def test_an_environment_of_uv_has_no_pip(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
     Path(sys.prefix, "bin", "pip").rename(Path(sys.prefix, "bin", "uv"))
-    monkeypatch.setattr("agentworld_client.extras.find_spec", lambda name: None)
+    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None)
     assert advice() == f', in a checkout of agent-world: uv pip install --python {sys.prefix}/bin/python ".[node]"'

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from agentworld.world import World
-from agentworld_client.archive import ArchiveSource
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.fork_comparison import Futures, compare_futures
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.futures import Futures, compare_futures
 
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 

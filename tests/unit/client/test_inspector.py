@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from agentworld_client.audit.inspector import Inspector
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.inspector import Inspector
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.hashing import content_id

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.conditions import Condition, dated, true
-from agentworld_client.judge import STALLED_MS, Situation, judge, one_of_each
-from agentworld_client.membership_driver import MembershipPass, Refusal
 from agentworld_client.status import IN_SYNC, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
+from agentworld_control.conditions import Condition, dated, true
+from agentworld_control.health import STALLED_MS, Situation, judge, one_of_each
+from agentworld_control.membership import MembershipPass, Refusal
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import DirectoryChanges

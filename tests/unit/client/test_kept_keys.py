@@ -11,7 +11,7 @@ from typing import Any
 import pyrage
 import pytest
 
-from agentworld_client.kept_keys import Kept, KeptKey, as_applied, seal, unseal
+from agentworld_control.restore.key_backup import Kept, KeptKey, as_applied, seal, unseal
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import key_entry

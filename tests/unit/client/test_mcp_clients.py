@@ -12,12 +12,12 @@ from mcp import Client
 
 from agentworld.gateway import MemoryGateway
 from agentworld.world import World
-from agentworld_client import mcp_server
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.archive import ArchiveSource
+from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.errors import GatewayUnreachable
-from agentworld_client.mcp_server import serving
-from agentworld_client.records import check
+from agentworld_client.mcp import server as mcp_server
+from agentworld_client.mcp.server import serving
+from agentworld_client.mcp.transcript import check
 from agentworld_core.errors import HashMismatch, InvalidField, Unauthorized
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit
@@ -248,7 +248,7 @@ async def test_a_session_belongs_to_the_token_that_opened_it():
 
 
 async def test_a_released_token_works_until_it_is_renewed_and_then_in_no_fork(tmp_path, monkeypatch):
-    from agentworld_client.mcp_tokens import create_secret_if_new, current_token, renew_token
+    from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
 
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     world = World()

@@ -16,11 +16,11 @@ from mcp import Client
 
 from agentworld import world as worlds
 from agentworld.world import World
-from agentworld_client import mcp_server
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.living import KEPT, Player, quoted
-from agentworld_client.mcp_server import serving
-from agentworld_client.records import check
+from agentworld_client.mcp import server as mcp_server
+from agentworld_client.mcp.player import KEPT, Player, quoted
+from agentworld_client.mcp.server import serving
+from agentworld_client.mcp.transcript import check
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit

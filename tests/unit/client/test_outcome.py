@@ -10,8 +10,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
-from agentworld_client import outcome
-from agentworld_client.outcome import differing_parts
+from agentworld_client.audit import state_summary as outcome
+from agentworld_client.audit.state_summary import differing_parts
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.world.tree import Tree

@@ -9,7 +9,7 @@ import socket
 
 import pytest
 
-from agentworld_client.system_errors import LoopErrors, reason_of, system_refused
+from agentworld_client.util.os_errors import LoopErrors, reason_of, system_refused
 
 
 def test_a_refusal_has_its_cause_place_and_remedy() -> None:

@@ -10,7 +10,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.tool_schemas import PortableSchema, portable_tool_names
+from agentworld_client.mcp.tool_schemas import PortableSchema, portable_tool_names
 from agentworld_core.world.modules.description import take_payload
 from agentworld_core.world.payloads import refusal
 from tests.unit.client.tool_subset import assert_portable

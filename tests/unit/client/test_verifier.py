@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
+from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.verifier import BundleStore, VerificationReport, Verifier
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash

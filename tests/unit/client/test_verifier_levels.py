@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.verifier import VerificationReport, Verifier
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.block import HeaderInput, execute
 from agentworld_core.messages import Receipt, WorldEvent

@@ -18,9 +18,9 @@ from blake3 import blake3
 from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey, VerifyKey
 
-from agentworld_client.archive import ArchiveSource
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.verifier import Verifier
 from agentworld_core import ids
 from agentworld_core.codec import decode, decode_value, encode, encode_value
 from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES, AgentWorldError

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.documents import document
+from agentworld_client.json_format import document
 from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
 from agentworld_core.errors import AgentWorldError

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from agentworld.modules import engine
-from agentworld_client.documents import events_document
 from agentworld_client.events import index_of
+from agentworld_client.json_format import events_document
 from agentworld_core import native
 from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.block import block_hash_of, build_snapshot, restore

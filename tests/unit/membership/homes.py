@@ -7,10 +7,10 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.home import Signed
-from agentworld_client.membership_driver import MembershipPass, Observation, drive_membership
-from agentworld_client.signatures import make_genesis
 from agentworld_client.status import IN_SYNC, LAGGING, Epoch, NodeStatus
+from agentworld_control.backend import Signed
+from agentworld_control.membership import MembershipPass, Observation, drive_membership
+from agentworld_control.signature_collector import make_genesis
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member, key_entry

@@ -7,9 +7,9 @@ import functools
 from pathlib import Path
 from typing import Any
 
-from agentworld_client.party import card_of
-from agentworld_client.signatures import governance_signers
 from agentworld_client.status import MemberSeen
+from agentworld_control.party import card_of
+from agentworld_control.signature_collector import governance_signers
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import Card
 from agentworld_core.membership.directory import DirectoryChanges, next_directory

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from agentworld_client.home import Signed
-from agentworld_client.party import invitation_to
 from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
+from agentworld_control.backend import Signed
+from agentworld_control.party import invitation_to
 from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.cards import CARD, INVITATION

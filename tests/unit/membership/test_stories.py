@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from agentworld_client.errors import GatewayError
-from agentworld_client.home import Signed
+from agentworld_control.backend import Signed
 from agentworld_core.errors import StateMismatch
 from agentworld_core.membership.directory import (
     DirectoryChanges,

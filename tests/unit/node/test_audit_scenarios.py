@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.audit.inspector import Inspector
+from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.inspector import Inspector
 from agentworld_client.source import WorldSource
-from agentworld_client.verifier import VerificationReport, Verifier
 from agentworld_core.ledger.block import load_manifest
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.ledger.offline import FolderSource

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from agentworld_client.audit.verifier import BundleStore, Verifier
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_client.verifier import BundleStore, Verifier
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import Blocks, Round

@@ -16,8 +16,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from agentworld_client.files import write_whole
-from agentworld_client.system_errors import raise_open_files
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import raise_open_files
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.local import interfaces

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.hashing import content_id
 from agentworld_node.api import limits
 from agentworld_node.network.port import Peer

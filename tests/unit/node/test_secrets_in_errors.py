@@ -8,7 +8,7 @@ import sys
 import pytest
 from typer.testing import CliRunner
 
-from agentworld_client.redaction import without_credentials
+from agentworld_client.util.redaction import without_credentials
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import app
 from agentworld_node.cli.output import Output, print_error

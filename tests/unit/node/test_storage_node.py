@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
-from agentworld_client.verifier import Verifier
 from agentworld_core.codec import encode
 from agentworld_core.ledger import block
 from agentworld_core.world.tree import Tree

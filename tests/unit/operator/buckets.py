@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client.kept_keys import Kept, seal
+from agentworld_control.restore.key_backup import Kept, seal
 from agentworld_core.codec import encode
 from agentworld_core.consensus.certificates import certificate_of
 from agentworld_core.hashing import content_id

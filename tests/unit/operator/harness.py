@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_client.clock import timestamp
+from agentworld_client.util.clock import timestamp
 from agentworld_operator.errors import Conflict
 from agentworld_operator.plan.pods import Image
 from agentworld_operator.reconcile.context import Context

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.bucket_source import BucketSource
-from agentworld_client.kept_keys import Kept, KeptKey
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.source import BucketSource
+from agentworld_control.restore.key_backup import Kept, KeptKey
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry

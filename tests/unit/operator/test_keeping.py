@@ -8,7 +8,7 @@ import json
 import pyrage
 import pytest
 
-from agentworld_client.kept_keys import Kept, unseal
+from agentworld_control.restore.key_backup import Kept, unseal
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import START_MS, Harness, running

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from kubernetes_validate import validate
 
-from agentworld_client.clock import parse_time
+from agentworld_client.util.clock import parse_time
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.planning.cluster import Topology, plan_world
 from agentworld_core.planning.genesis import build_genesis

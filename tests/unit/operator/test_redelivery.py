@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_client.clock import timestamp
 from agentworld_client.status import AlertsState, ReplayState
+from agentworld_client.util.clock import timestamp
 from agentworld_operator.reconcile.redelivery import REPLAY_NOW
 from tests.unit.operator.harness import Harness, running
 

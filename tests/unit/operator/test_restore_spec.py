@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.keys import generate
-from agentworld_client.object_store import ObjectStore
 from agentworld_core.codec import decode
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Directory

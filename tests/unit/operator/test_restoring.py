@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from agentworld_client.restored import Restored
+from agentworld_control.restore.handoff import Restored
 from agentworld_core.manifests.fields import read
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations

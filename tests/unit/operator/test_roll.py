@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.clock import timestamp
+from agentworld_client.util.clock import timestamp
 from agentworld_core.ids import peer_id_of
 from agentworld_core.planning.roll import RESTARTED_AT
 from agentworld_core.signing import Ed25519Signer

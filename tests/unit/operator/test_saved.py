@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.errors import NotAvailable
 from tests.unit.operator.buckets import BACKUP, NEW, SECRETS, Buckets, put_secret
 from tests.unit.operator.harness import Harness, running

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from agentworld_client import conditions
-from agentworld_client.clock import timestamp
-from agentworld_client.conditions import Condition, listing
 from agentworld_client.status import NodeStatus
+from agentworld_client.util.clock import timestamp
+from agentworld_control import conditions
+from agentworld_control.conditions import Condition, listing
 from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import pod_facts, stranded_since_ms

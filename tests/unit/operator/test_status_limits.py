@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_client.membership_driver import MembershipPass
 from agentworld_client.status import AlertsState, LastAlert, NodeStatus
+from agentworld_control.membership import MembershipPass
 from agentworld_core.codec import encode
 from agentworld_core.messages import Equivocation, Proposal, Revocation
 from agentworld_core.planning.cluster import plan_world

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.clock import timestamp
+from agentworld_client.util.clock import timestamp
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.controller import Controller
 from agentworld_operator.plan.files import genesis_config_map

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from agentworld_client.clock import timestamp
+from agentworld_client.util.clock import timestamp
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from tests.unit.operator.harness import Harness, running
 

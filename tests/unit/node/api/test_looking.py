@@ -12,8 +12,8 @@ from typing import Any
 import aiohttp
 import pytest
 
+from agentworld_client.audit.history import state_at
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.history import state_at
 from agentworld_core.codec import decode
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.tree import StateProof, verify_proof

@@ -13,7 +13,7 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld_client import description
-from agentworld_client.inspector import Inspector
+from agentworld_client.audit.inspector import Inspector
 from agentworld_core.messages import genesis_module
 from agentworld_node.cli.app import app
 from agentworld_sandbox import WasmSandbox

@@ -14,7 +14,7 @@ from rich.text import Text
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governor import Governor, manifest_for
+from agentworld_client.governance import Governor, manifest_for
 from agentworld_client.submit import Agent
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import Directory

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.sentences import SENTENCES, UNTOLD
+from agentworld_client.event_text import SENTENCES, UNTOLD
 from agentworld_core.world.events import EVENT_KINDS
 from agentworld_node.cli.following import _COLOURS, sentence
 

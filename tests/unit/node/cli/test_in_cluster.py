@@ -15,7 +15,7 @@ import pytest
 from click.testing import Result
 from typer.testing import CliRunner
 
-from agentworld_client.clock import lease_time
+from agentworld_client.util.clock import lease_time
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import without

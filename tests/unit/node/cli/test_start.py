@@ -119,7 +119,7 @@ def test_the_base_package_alone_says_what_to_install(module: str, extra: str) ->
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.parametrize("module", few_of(["agentworld_node.cli.head", "agentworld_client.extras", "typer"]))
+@pytest.mark.parametrize("module", few_of(["agentworld_node.cli.head", "agentworld_client.util.extras", "typer"]))
 def test_ctrl_c_while_a_command_is_still_loaded_ends_it_without_a_word(module: str) -> None:
     press = f"""
 import sys

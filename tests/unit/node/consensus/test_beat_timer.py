@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client import clock
+from agentworld_client.util import clock
 from agentworld_core.messages import BlockBundle, Round
 from agentworld_core.signing import add_signature
 from agentworld_node.consensus import executor as executor_module

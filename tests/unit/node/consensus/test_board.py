@@ -12,9 +12,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agentworld_client import clock
+from agentworld_client.util import clock
 from agentworld_core.codec import encode
 from agentworld_core.consensus.height import draft_proposal
 from agentworld_core.hashing import content_id

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agentworld_client.clock import unix_ms
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, Unauthorized
 from agentworld_core.ids import protocol, topic

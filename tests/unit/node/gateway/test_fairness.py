@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import BatchLimits, MempoolLimits

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from agentworld_client.audit.export import export
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.export import export
-from agentworld_client.verifier import Verifier
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash

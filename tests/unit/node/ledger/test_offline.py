@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.verifier import Verifier
+from agentworld_client.audit.verifier import Verifier
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.offline import FolderSource

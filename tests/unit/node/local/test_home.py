@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_client import keys as key_files
-from agentworld_client.system_errors import SystemRefused
+from agentworld_client.util.os_errors import SystemRefused
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
 from agentworld_node.local.home import WorldFolder, write_file
 from agentworld_node.local.processes import free_port, is_free, last_line, start_time

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.clock import unix_ms
+from agentworld_client.util.clock import unix_ms
 from agentworld_node.local.founding import Meeting
 from agentworld_node.network.port import Peer
 from agentworld_node.sync.clocks import GET_TIME

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from agentworld_client.bucket_copy import identity_secrets
-from agentworld_client.kept_keys import Kept
+from agentworld_control.restore.key_backup import Kept
+from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.core.manifests.samples import validator
 

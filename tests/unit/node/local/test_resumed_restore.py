@@ -11,9 +11,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.files import user_folder
-from agentworld_client.verifier import Verifier
+from agentworld_client.util.files import user_folder
 from agentworld_core.errors import NotAvailable
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.local import restoring

@@ -51,7 +51,7 @@ async def test_without_libp2p_a_world_that_asks_for_it_is_refused_and_an_older_o
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int], told: bool
 ) -> None:
     await OneMachine(tmp_path, declared(world(1, genesis=rules))).settle()
-    monkeypatch.setattr("agentworld_client.extras.find_spec", lambda name: None if name == "libp2p" else name)
+    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
 
     def notices(**network: bool) -> str:
         given = parse_documents([("world.yaml", world(1, genesis=rules, network=network))]).given

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, NotFound, TimedOut
 from agentworld_core.peer_scores import PeerScore
 from agentworld_node.network.port import Peer, PeerUnavailable, ProtocolUnavailable, RequestFailed

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import check_equivocation, offender_of
 from agentworld_core.errors import AgentWorldError, NotAvailable, Unauthorized

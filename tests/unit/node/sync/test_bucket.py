@@ -13,7 +13,7 @@ import obstore
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec

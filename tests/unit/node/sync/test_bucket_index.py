@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client import bucket_pages, bucket_source
-from agentworld_client.bucket_pages import ROW_BYTES, page_name, read_page
-from agentworld_client.bucket_source import BucketSource, find_genesis
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket import layout as bucket_pages
+from agentworld_client.bucket import source as bucket_source
+from agentworld_client.bucket.layout import ROW_BYTES, page_name, read_page
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.codec import DEFAULT_LIMIT
 from agentworld_core.errors import InvalidField, NotFound, TooLarge
 from agentworld_core.hashing import content_id

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.clock import unix_ms
 from agentworld_client.clock_skew import find_skews
 from agentworld_client.status import MemberSeen, NodeStatus
 from agentworld_client.submit import Agent
+from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import NotAvailable, TimedOut
 from agentworld_node.cli.agents import _send
 from agentworld_node.cli.network import findings

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core import peer_scores
 from agentworld_core.codec import decode, encode
 from agentworld_core.content import DATA_BYTES, MAX_IDS, PIECE_BYTES, Contents, GetContents, Pieces

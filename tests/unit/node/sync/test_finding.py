@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.discovery import key_of_block
 from agentworld_core.hashing import content_id

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.genesis_mismatch import describe_mismatch
 from agentworld_client.status import MemberSeen
+from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash

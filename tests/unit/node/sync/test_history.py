@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
-from agentworld_client.verifier import Verifier
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import Busy, NotFound
 from agentworld_core.messages import BlockBundle, Blocks, GetBlocks

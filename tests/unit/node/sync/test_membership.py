@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client import clock
-from agentworld_client.clock import monotonic_ms
+from agentworld_client.util import clock
+from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, KeyRevoked, StateMismatch, TooLarge
 from agentworld_core.ids import protocol, topic

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agentworld_client.object_store import in_folder, opened
+from agentworld_client.bucket.object_store import in_folder, opened
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec

@@ -13,9 +13,10 @@ import obstore
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client import bucket_pages, bucket_source
-from agentworld_client.bucket_pages import blob_name, page_name, read_page, verified_page_name
-from agentworld_client.object_store import ObjectStore
+from agentworld_client.bucket import layout as bucket_pages
+from agentworld_client.bucket import source as bucket_source
+from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
+from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle

@@ -1,0 +1,1 @@
+"""Verify, replay, compare and export a world."""

@@ -1,0 +1,192 @@
+"""Comparison of a world with the one that it goes on from, or of two that go on from the same place.
+
+All their blocks are others, since each world signs for itself. What can be the same is what agents do, in its order,
+and what comes of it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from agentworld_client.audit.history import state_at
+from agentworld_client.description import described_by, description_of
+from agentworld_client.errors import VerificationFailed
+from agentworld_client.json_format import document, receipt_document
+from agentworld_client.source import WorldSource
+from agentworld_core.codec import Value, decode, decode_value
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import HashMismatch, MalformedEncoding
+from agentworld_core.ledger.first_state import FirstState, first_state, keys_in, taken_over, with_keys
+from agentworld_core.ledger.genesis import genesis_hash, genesis_state
+from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptList, manifest_of, split_modules
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.tree import Tree
+
+RECEIPTS_LIMIT = 64 * 1024 * 1024
+
+
+@dataclass(frozen=True, kw_only=True)
+class Deed:
+    """An action of a world, and what came of it."""
+
+    action: ActionEnvelope
+    receipt: Receipt
+
+    def is_like(self, other: Deed) -> bool:
+        """True when the same agent did the same in another world, and the same came of it."""
+        return self._told() == other._told()
+
+    def _told(self) -> tuple[object, ...]:
+        action, receipt = self.action, self.receipt
+        outcome = (receipt.ok, receipt.code, receipt.message, receipt.results)
+        return action.actor_id, action.action_kind, action.payload_cbor, outcome
+
+    def as_dict(self) -> dict[str, Any]:
+        """The JSON form: the receipt, and what was done."""
+        action = self.action
+        payload: Value = action.payload_cbor
+        with suppress(MalformedEncoding):  # which the world has refused
+            payload = decode_value(action.payload_cbor)
+        done = {"actor_id": action.actor_id, "kind": action.action_kind, "payload": document(payload)}
+        return {**receipt_document(self.receipt), **done}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Futures:
+    """Where two worlds were one, and since then the number of their actions that are alike, and the first that are not.
+
+    ``worlds`` are their ids, ``modules`` the rules that each began with instead of those from before. With
+    ``other_keys`` the agents of the two are shown to have other keys. ``parameters`` are those with two values, by
+    module and name; with ``only_parameters`` the modules say that nothing else of their texts differs.
+    """
+
+    origin: FirstState
+    worlds: tuple[str, str]
+    modules: tuple[tuple[str, ...], ...]
+    alike: int
+    parted: tuple[Deed, Deed] | None
+    other_keys: bool = False
+    parameters: dict[str, dict[str, list[Any]]] = dataclasses.field(default_factory=dict)
+    only_parameters: bool = False
+
+    def as_dict(self) -> dict[str, Any]:
+        """The JSON form."""
+        names = ("world_id", "genesis_hash", "height", "state_root")
+        return {
+            "origin": {name: getattr(self.origin, name) for name in names},
+            "worlds": list(self.worlds),
+            "modules": [list(names) for names in self.modules],
+            "other_keys": self.other_keys,
+            "parameters": self.parameters,
+            "only_parameters": self.only_parameters,
+            "alike": self.alike,
+            "parted": None if self.parted is None else [deed.as_dict() for deed in self.parted],
+        }
+
+
+async def compare_futures(
+    one: WorldSource, other: WorldSource, *, progress: Callable[[int, int], None] = lambda _done, _goal: None
+) -> Futures | None:
+    """Returns what two worlds have in common, None unless one goes on from the other, or both from the same place.
+
+    Raises VerificationFailed when the earlier world has another state there than the later one says.
+    """
+    documents = await one.genesis(), await other.genesis()
+    firsts = first_state(documents[0]), first_state(documents[1])
+    hashes = genesis_hash(documents[0]), genesis_hash(documents[1])
+    match firsts:
+        case (FirstState() as origin, _) if origin.genesis_hash == hashes[1]:
+            root, starts = await _checked(origin, other, documents[1]), (1, origin.height + 1)
+        case (_, FirstState() as origin) if origin.genesis_hash == hashes[0]:
+            root, starts = await _checked(origin, one, documents[0]), (origin.height + 1, 1)
+        case (FirstState() as origin, FirstState() as second) if _place(origin) == _place(second):
+            root, starts = second.state_root, (1, 1)
+            if root != origin.state_root:
+                _check_keys(origin, taken_over(second), root)
+        case _:
+            return None
+    alike, parted = 0, None
+    deeds = _deeds(other, starts[1])
+    async for deed in _deeds(one, starts[0]):
+        counterpart = await anext(deeds, None)
+        if counterpart is None:
+            break
+        if not deed.is_like(counterpart):
+            parted = deed, counterpart
+            break
+        alike += 1
+        progress(alike, alike)
+    new = [_new_modules(documents[at]) if starts[at] == 1 and firsts[at] else {} for at in (0, 1)]
+    before = description_of(taken_over(origin))["modules"] if any(new) else {}
+    parameters, only_parameters = _differing(before | new[0], before | new[1])
+    return Futures(
+        origin=dataclasses.replace(origin, state_root=root),
+        other_keys=root != origin.state_root,
+        worlds=(documents[0].world_id, documents[1].world_id),
+        modules=tuple([tuple([name_of({**it, "module_id": name}) for name, it in some.items()]) for some in new]),
+        parameters=parameters,
+        only_parameters=only_parameters,
+        alike=alike,
+        parted=parted,
+    )
+
+
+def name_of(manifest: Mapping[str, Value]) -> str:
+    """Returns the id and the version of a module."""
+    return f"{manifest['module_id']!s} {manifest['version']!s}"
+
+
+def _place(first: FirstState) -> tuple[str, int]:
+    return first.genesis_hash, first.height
+
+
+def _new_modules(genesis: Genesis) -> dict[str, Any]:
+    """Returns what the modules that a genesis brings say of themselves."""
+    modules = [(parse_manifest(manifest_of(one, "modules")), one.code) for one in split_modules(genesis.modules)[0]]
+    return dict(described_by(modules)["modules"])
+
+
+def _differing(one: dict[str, Any], other: dict[str, Any]) -> tuple[dict[str, dict[str, list[Any]]], bool]:
+    """Returns the parameters of described modules that have two values, and whether all else is the same."""
+    found = {}
+    for module in sorted(one.keys() & other.keys()):
+        ours, theirs = one[module].get("parameters"), other[module].get("parameters")
+        if isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() == theirs.keys() and ours != theirs:
+            found[module] = {name: [ours[name], theirs[name]] for name in ours if ours[name] != theirs[name]}
+    rest = {module: "other_lines" if module in found else "wasm_hash" for module in one}
+    is_same = one.keys() == other.keys() and all(one[at].get(name) == other[at].get(name) for at, name in rest.items())
+    return found, bool(found) and is_same
+
+
+async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) -> str:
+    """Returns the state root of the earlier world where the later one begins."""
+    height = origin.height
+    found = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
+    if found != origin.state_root:
+        _check_keys(origin, await state_at(source, genesis, height), found)
+    return found
+
+
+def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
+    """In a program the agents have other keys. With those of the other state it must be that very one."""
+    if with_keys(origin, keys_in(other)).state_root != root:
+        says = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
+        raise VerificationFailed(says, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
+
+
+async def _deeds(source: WorldSource, start: int) -> AsyncIterator[Deed]:
+    """Yields all actions from a height on, in their order."""
+    while bundles := await source.blocks(start):
+        for bundle in bundles:
+            if bundle.batch.actions:
+                data = await source.blob(bundle.block.receipts_root)
+                receipts = decode(ReceiptList, data, limit=RECEIPTS_LIMIT).receipts
+                if [item.action_id for item in receipts] != [item.action_id for item in bundle.batch.actions]:
+                    says = "the receipts are not those of the actions"
+                    raise VerificationFailed(says, height=bundle.block.height, place="block.receipts_root")
+                for action, receipt in zip(bundle.batch.actions, receipts, strict=True):
+                    yield Deed(action=action, receipt=receipt)
+        start += len(bundles)

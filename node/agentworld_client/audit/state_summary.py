@@ -1,0 +1,118 @@
+"""What has become of two worlds: where their newest states differ, in numbers and in a few rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from agentworld_client.audit.history import chain_at
+from agentworld_client.events import module_state
+from agentworld_client.json_format import document
+from agentworld_client.source import WorldSource
+from agentworld_core.codec import decode_value, encode_value
+from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.tree import Tree
+
+MOST_PARTS = 50
+MOST_NUMBERS = 20
+"""Fields of a part whose numbers are summed up; a row may have a field for each agent."""
+
+_PARTS = {b"active": 1, b"agent": 1, b"object": 1, b"resource": 1, b"modstate": 2, b"row": 3}
+"""What the keys that are compared begin with, and how many of their words name a part. The others are bookkeeping."""
+_ABSENT: Any = object()
+
+
+async def compare_outcomes(
+    one: WorldSource,
+    other: WorldSource,
+    *,
+    up_to: int | None = None,
+    most: int,
+    progress: Callable[[int, int], None] = lambda _done, _goal: None,
+) -> dict[str, Any]:
+    """Returns the JSON form of what differs after a height, or the newest of each; raises as ``chain_at`` does."""
+    chains = [await chain_at(source, await source.genesis(), up_to, progress=progress) for source in (one, other)]
+    return {
+        "heights": [chain.height for chain in chains],
+        "state_roots": [chain.state_root for chain in chains],
+        **differing_parts(chains[0].tree, chains[1].tree, most=most),
+    }
+
+
+def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
+    """Returns ``parts`` that differ, such as the agents or a table, each with its first ``most`` differences.
+
+    ``more_keys`` counts the keys that differ in parts beyond those. Pairs have the one, then the other.
+    """
+    parts: dict[bytes, dict[str, Any]] = {}
+    left_out = 0
+    for key, first, second in other.changes(one):
+        words = key.split(b"/")
+        if words[0] not in _PARTS or (words[0] == b"agent" and _value(key, first) == _value(key, second)):
+            continue
+        name = b"/".join(words[: _PARTS[words[0]]])
+        if name not in parts and len(parts) == MOST_PARTS:
+            left_out += 1
+            continue
+        part = parts.setdefault(name, {"part": name.decode(), "differing": 0, "differences": [], "more": False})
+        part["differing"] += 1
+        row = key[len(name) + 1 :].decode()
+        for path, *pair in () if part["more"] else _differences(_value(key, first), _value(key, second), ()):
+            if len(part["differences"]) == most:
+                part["more"] = True
+                break
+            sides = {side: document(it) for side, it in zip(("one", "other"), pair, strict=True) if it is not _ABSENT}
+            part["differences"].append({"key": row, "path": list(path), **sides})
+    for name, part in parts.items():
+        if not name.startswith(b"modstate/"):
+            part.update(_summed_up(name + b"/", (one, other)))
+    return {"parts": list(parts.values()), "more_keys": left_out}
+
+
+def _value(key: bytes, data: bytes | None) -> Any:
+    """Returns what people see of a value of the state."""
+    if data is None:
+        return _ABSENT
+    if key.startswith(b"modstate/"):
+        return module_state(ModuleStateRecord.decode(data).state)
+    value: Any = decode_value(data)
+    if key.startswith(b"agent/"):
+        return _ABSENT if "helper" in value else {"position": value["position"]}
+    if key.startswith(b"object/"):
+        return {"owner": value["owner"], "data": value["data"]}
+    return {key.rpartition(b"/")[2].decode(): value["amount"]} if key.startswith(b"resource/") else value
+
+
+def _differences(one: Any, other: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any, Any]]:
+    """Yields the paths at which two values differ, and what each has there; single fields before dicts of many."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        for name in sorted(one | other, key=lambda name: (isinstance(one.get(name, other.get(name)), dict), name)):
+            yield from _differences(one.get(name, _ABSENT), other.get(name, _ABSENT), (*path, name))
+    elif one is _ABSENT or other is _ABSENT or encode_value(one) != encode_value(other):  # == takes 1 for True
+        yield path, one, other
+
+
+def _summed_up(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
+    """Returns how many entries a part has, and of each field whose numbers differ their count, sum, least and most."""
+    counts, fields = [0, 0], dict[tuple[str, ...], list[Any]]()
+
+    def note(value: Any, path: tuple[str, ...], side: int) -> None:
+        if type(value) is dict:
+            for name in sorted(value, key=lambda name: type(value[name]) is dict):
+                note(value[name], (*path, name), side)
+        elif type(value) is int and (path in fields or len(fields) < MOST_NUMBERS):
+            pair = fields.setdefault(path, [None, None])
+            count, total, least, largest = pair[side] or (0, 0, value, value)
+            pair[side] = count + 1, total + value, min(least, value), max(largest, value)
+
+    for side, tree in enumerate(trees):
+        for key, data in tree.items(prefix):
+            note(value := _value(key, data), (), side)
+            counts[side] += value is not _ABSENT
+    names = "count", "sum", "least", "most"
+    numbers = [
+        {"path": list(path), "values": [it and dict(zip(names, it, strict=True)) for it in pair]}
+        for path, pair in sorted(fields.items())
+        if pair[0] != pair[1]
+    ]
+    return {"counts": counts, "numbers": numbers}

@@ -1,0 +1,1 @@
+"""Read a world's object-store backup."""

@@ -1,0 +1,197 @@
+"""Records of what models read and did: lines of JSON beside the ledger, with their hash in an object of the agent.
+
+Texts are long and may be private, and every node would keep them for ever. The first line names that object.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import json
+import os
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+from blake3 import blake3
+
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.audit.history import chain_at
+from agentworld_client.errors import ActionNotTaken
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.json_format import document
+from agentworld_client.source import WorldSource
+from agentworld_client.util.files import sync_file
+from agentworld_client.util.os_errors import reason_of
+from agentworld_core.codec import Value, decode_value
+from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
+from agentworld_core.hashing import content_id
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE
+
+_PREFIX = "record-"
+
+StateReader = Callable[[str], Awaitable[Value]]
+"""Returns the value of a state key, or None."""
+
+
+def is_record(object_id: object) -> bool:
+    """True for the id of an object that holds the hash of a record."""
+    return isinstance(object_id, str) and object_id.startswith(_PREFIX)
+
+
+class Record:
+    """The record of one agent, which goes on where an earlier program has left it; ``close`` has to follow."""
+
+    def __init__(self, path: Path, me: ConnectedAgent):
+        self.path, self._me = path, me
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            self._file = open(path, "a+b", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
+        except OSError as error:
+            says, remedy = f"cannot be written: {reason_of(error)}", "name a folder, which gets a file for each agent"
+            raise InvalidField(says, field="record", value=path, remedy=remedy) from None
+        self._hash, self._lines, self._sealed, self._object = blake3(), 0, 0, ""
+        self._sealing = asyncio.Lock()  # two seals at once would both try to create the object
+
+    async def begin(self, **facts: Any) -> None:
+        """Writes who plays from now on, and seals that; raises when the file is not as the ledger knows it."""
+        await self.resume(**facts)
+        await self.seal()
+
+    async def resume(self, **facts: Any) -> None:
+        """Lock and check the file, and write the line that starts this run. This sends no action."""
+        try:
+            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise InvalidField("is written by another program", field=str(self.path), remedy="end that") from None
+        world = genesis_hash(await self._me.client.genesis())
+        facts = {"agent": self._me.id, "genesis_hash": world, **facts}
+        if self.path.stat().st_size:
+            first, sealed = await _seal_of(self.path, self._me.client, self._me.client.value)
+            if first["agent"] != self._me.id:
+                raise InvalidField("is the record of another agent", field=str(self.path), value=first["agent"])
+            self._object, self._sealed = first["object"], 0 if sealed is None else sealed["lines"]
+            self._file.seek(0)
+            for line in self._file:
+                if not line.endswith(b"\n"):  # of a program that was killed
+                    self._file.truncate(self._file.tell() - len(line))
+                    break
+                self._count(line)
+        else:
+            # By the key, so that nobody else can make this object first.
+            self._object = _PREFIX + content_id(self._me.agent.signer.pem() + json.dumps(facts).encode())[:24]
+        self.write(object=self._object, **facts)
+
+    def write(self, **entry: Any) -> None:
+        """Adds a line."""
+        line = json.dumps(entry).encode() + b"\n"
+        self._file.write(line)
+        self._file.flush()
+        self._count(line)
+
+    def _count(self, line: bytes) -> None:
+        self._hash.update(line)
+        self._lines += 1
+
+    async def seal(self) -> None:
+        """Brings the hash of all lines so far into the ledger, unless it is there, or the agent has left."""
+        async with self._sealing:
+            await self._seal()
+
+    async def _seal(self) -> None:
+        lines = self._lines
+        if lines > self._sealed:
+            data: Value = {"lines": lines, "hash": self._hash.hexdigest()}
+            await asyncio.to_thread(sync_file, self._file.fileno())
+            try:
+                await self._me.act(OBJECT_UPDATE if self._sealed else OBJECT_CREATE, object_id=self._object, data=data)
+                self._sealed = lines
+            except ActionNotTaken:
+                if await self._me.client.value(f"left/{self._me.id}") is None:  # else they are sealed when it is back
+                    raise
+
+    def close(self) -> None:
+        """Lets go of the file."""
+        self._file.close()
+
+
+async def state_reader(source: WorldSource) -> StateReader:
+    """Return a reader of the newest state. For an archive or a data directory, this rebuilds the state."""
+    if isinstance(source, GatewayClient):
+        return source.value
+    tree = (await chain_at(source, await source.genesis(), None)).tree
+
+    async def read(key: str) -> Value:
+        data = tree.get(key.encode())
+        return None if data is None else decode_value(data)
+
+    return read
+
+
+async def check(path: Path, client: WorldSource, *, read_state: StateReader | None = None) -> dict[str, Any]:
+    """Check a record against a gateway, an archive or a data directory, and return how much of it is sealed.
+
+    Raises HashMismatch if a sealed line is changed or missing, or one of its actions is not in its block. To check
+    several records, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
+    """
+    first, sealed = await _seal_of(path, client, read_state or await state_reader(client))
+    if sealed is None:
+        raise HashMismatch(f"the ledger has no hash of this record, in {first['object']}", field=str(path))
+    actions = number = 0
+    with path.open("rb") as file:
+        for number, line in enumerate(file, 1):
+            if number <= sealed["lines"] and (said := _entry(line, path, number).get("action")):
+                if said not in await _actions_beside(said, first["agent"], client):
+                    raise HashMismatch("the ledger has no such action", field=f"{path}, line {number}")
+                actions += 1
+    unsealed = number - sealed["lines"]
+    return {"agent": first["agent"], "object": first["object"], **sealed, "actions": actions, "unsealed": unsealed}
+
+
+async def _actions_beside(said: Any, agent: str, client: WorldSource) -> list[dict[str, Any]]:
+    """Returns the actions of an agent, as a record has them, in the block that a line names."""
+    height = said.get("height") if isinstance(said, dict) else None
+    actions = (await client.block(height)).batch.actions if type(height) is int and height > 0 else ()
+    return [
+        {
+            "id": it.action_id,
+            "height": height,
+            "kind": it.action_kind,
+            "payload": document(decode_value(it.payload_cbor)),
+        }
+        for it in actions
+        if it.actor_id == agent
+    ]
+
+
+async def _seal_of(
+    path: Path, client: WorldSource, read_state: StateReader
+) -> tuple[dict[str, Any], dict[str, Any] | None]:
+    """Returns the first line of a record, and what the ledger has of it, once that is found to fit."""
+    with path.open("rb") as file:
+        first = _entry(line := file.readline(), path, 1)
+        if not all(isinstance(first.get(name), str) for name in ("agent", "genesis_hash", "object")):
+            raise HashMismatch("is no record of `agentworld mcp`, or has lost its first line", field=str(path))
+        if first["genesis_hash"] != genesis_hash(await client.genesis()):
+            raise WrongWorld("is a record of another world", field=str(path), remedy="use a folder for each world")
+        found: Any = await read_state(f"object/{first['object']}")
+        if found is None:
+            return first, None
+        sealed, hashed = found["data"] if isinstance(found["data"], dict) else {}, blake3(line)
+        count = sealed["lines"] if isinstance(sealed.get("lines"), int) else 0
+        for _, line in zip(range(1, count), file, strict=False):
+            hashed.update(line)
+    if not count or (found["owner"], sealed.get("hash")) != (first["agent"], hashed.hexdigest()):
+        says = f"its first {count} lines are not those that {found['owner']} has sealed in {first['object']}"
+        raise HashMismatch(says, field=str(path), remedy="use the file as it was written")
+    return first, {"lines": count, "hash": sealed["hash"]}
+
+
+def _entry(line: bytes, path: Path, number: int) -> dict[str, Any]:
+    try:
+        return dict(json.loads(line))
+    except (ValueError, TypeError):
+        message = "is no line of a record of `agentworld mcp`"
+        remedy = "if this file is an archive, pass it with --source" if number == 1 else None
+        raise HashMismatch(message, field=f"{path}, line {number}", remedy=remedy) from None

@@ -1,0 +1,79 @@
+"""What a proposal would change for clients: actions, events and their fields that are new, gone or other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from agentworld_client.description import described_by, field_text, find_undeclared_tables
+from agentworld_client.errors import GatewayError
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance import read_record
+from agentworld_core.codec import Value
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.world.modules.changes import ChangeSet, parse_changes
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.modules.records import ActiveRecord, PreviousRecord, RegistryRecord
+from agentworld_core.world.modules.sandbox import InvalidModule
+
+
+async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) -> list[str]:
+    """Returns in sentences how the modules of a proposal describe themselves otherwise than those in force."""
+    if not changes:
+        return []
+    found, lines = parse_changes(changes), []
+    versions = {one.module_id: "" for one in found.deactivate} | {one.module_id: one.version for one in found.activate}
+    for one in found.rollback:
+        if before := await read_record(client, PreviousRecord, one.module_id):
+            versions[one.module_id] = before.version
+    for module_id, version in sorted(versions.items()):
+        active = await read_record(client, ActiveRecord, module_id)
+        try:
+            old = await _said(client, module_id, active.version if active else "", None)
+            new = await _said(client, module_id, version, found)
+        except (GatewayError, InvalidField, InvalidModule, NotFound) as error:
+            lines.append(f"{module_id}: what changes is not known: {error}")
+        else:
+            for part in ("action", "event"):
+                changed = _differences(part, old.get(f"{part}s", {}), new.get(f"{part}s", {}))
+                lines += [f"{module_id}: {line}" for line in changed]
+            # A renamed table starts empty, which is easy to miss.
+            old_tables = old["rows"] if isinstance(old.get("rows"), list) else []
+            for table in find_undeclared_tables(new, old_tables):
+                lines.append(f"{module_id}: the table {table} is no longer used; its rows stay in the state")
+    return lines
+
+
+async def _said(client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None) -> Mapping[str, Any]:
+    """Returns what a version says of itself, one that is registered or that the changes bring; nothing for none."""
+    if not version:
+        return {}
+    brought = (*changes.register, *changes.upgrade) if changes else ()
+    known = next((one for one in brought if (one.module_id, one.version) == (module_id, version)), None)
+    if (record := known or await read_record(client, RegistryRecord, module_id, version)) is None:
+        raise NotFound(f"there is no version {version}")
+    manifest = parse_manifest(record.manifest)
+    said: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][module_id]
+    return said
+
+
+def _differences(what: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:
+    for kind in sorted({*old, *new}):
+        had, has = (one.get(kind, {}).get("properties") for one in (old, new))
+        if kind not in new:
+            yield f"the {what} {kind} is gone"
+        elif kind not in old:
+            yield f"the {what} {kind} is new" + (f", with {', '.join(has)}" if has else "")
+        elif (had is None) != (has is None):
+            yield f"{kind} " + (
+                "no longer names its fields" if has is None else f"now names its fields: {', '.join(has)}"
+            )
+        elif had is not None and has is not None:
+            yield from (f"{kind} no longer has {name}" for name in had if name not in has)
+            for name in has:
+                now, before = (name in one["properties"] and field_text(one, name) for one in (new[kind], old[kind]))
+                if not before:
+                    verb = "needs" if name in new[kind].get("required", ()) else "has"
+                    yield f"{kind} also {verb} {name}" + (f" ({now})" if what == "action" else "")
+                elif now != before:
+                    yield f"{name} of {kind} is now ({now}), and was ({before})"

@@ -1,0 +1,1 @@
+"""Clocks, files and operating-system errors."""

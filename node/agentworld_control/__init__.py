@@ -1,0 +1,1 @@
+"""Control plane shared by the operator and the supervisor."""

@@ -1,0 +1,173 @@
+"""Conditions of a world and of its resources: their stable words, and how they are written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from agentworld_client.util.clock import timestamp
+from agentworld_core.dataclass import dataclass
+
+TRUE, FALSE, UNKNOWN = "True", "False", "Unknown"
+MAX_MESSAGE = 2048
+
+Stored = Mapping[str, Mapping[str, Any]]
+"""Conditions as they were written last, by type."""
+
+
+# Stable words of conditions and events. Programs match on them, and docs/monitoring.md has a row for each.
+
+# Condition types of a World.
+READY = "Ready"
+INITIALIZED = "Initialized"
+PROGRESSING = "Progressing"
+DEGRADED = "Degraded"
+QUORUM_AVAILABLE = "QuorumAvailable"
+DIRECTORY_CONVERGED = "DirectoryConverged"
+REVOCATIONS_CONVERGED = "RevocationsConverged"
+ALERTS_DELIVERED = "AlertsDelivered"
+MOVING = "Moving"
+PAUSED = "Paused"
+FIELDS_EFFECTIVE = "FieldsEffective"
+FAULT_TOLERANT = "FaultTolerant"
+
+# Condition types of a Validator and of a MembershipKey.
+IN_SYNC = "InSync"
+MEMBER = "Member"
+KEY_READY = "KeyReady"
+ROTATING = "Rotating"
+
+# Reasons of conditions. Some are also reasons of warning events.
+AS_EXPECTED = "AsExpected"
+INVALID_SPEC = "InvalidSpec"
+INVALID_KEY = "InvalidKey"
+INVALID_GENESIS = "InvalidGenesis"
+WAITING_FOR_GENESIS = "WaitingForGenesis"
+FORMER_WORLD = "FormerWorld"
+NOT_RESTORED = "NotRestored"
+NOT_BACKED_UP = "NotBackedUp"
+VOLUME_NEARLY_FULL = "VolumeNearlyFull"
+VOLUME_STUCK = "VolumeStuck"
+STATE_NEARLY_FULL = "StateNearlyFull"
+FOREIGN_OBJECT = "ForeignObject"
+WORLD_MISSING = "WorldMissing"
+STARTING = "Starting"
+SYNCING = "Syncing"
+JOINING = "Joining"
+LEAVING = "Leaving"
+VOTING = "Voting"
+SERVING = "Serving"
+SUSPENDED = "Suspended"
+HIBERNATED = "Hibernated"
+NODES_NOT_READY = "NodesNotReady"
+NODES_UNREACHABLE = "NodesUnreachable"
+QUORUM_LOST = "QuorumLost"
+RESTARTING = "Restarting"
+BLOCKS_LOST = "BlocksLost"
+NO_FAULT_TOLERATED = "NoFaultTolerated"
+OTHERS_AWAY = "OthersAway"
+NOT_ADMITTED = "NotAdmitted"
+IMAGE_PULL_FAILED = "ImagePullFailed"
+NODE_CRASHING = "NodeCrashing"
+UNSCHEDULABLE = "Unschedulable"
+OBJECTS_REFUSED = "ObjectsRefused"
+REMOVAL_REFUSED = "RemovalRefused"
+CHANGE_REFUSED = "ChangeRefused"
+UPGRADE_PENDING = "UpgradePending"
+PROPOSAL_OPEN = "ProposalOpen"
+PROGRESS_DEADLINE_EXCEEDED = "ProgressDeadlineExceeded"
+REVOCATION_PENDING = "RevocationPending"
+REVOCATION_REFUSED = "RevocationRefused"
+REPLACED_FIRST = "ReplacedFirst"
+KEY_REFUSED = "KeyRefused"
+UNKNOWN_KEY = "UnknownKey"
+SECRET_CHANGED = "SecretChanged"  # noqa: S105 - a reason, not a secret
+ROLLOUT_PENDING = "RolloutPending"
+ROLLING = "Rolling"
+DIRECTORY_PENDING = "DirectoryPending"
+DIRECTORY_REFUSED = "DirectoryRefused"
+SIGNATURES_MISSING = "SignaturesMissing"
+NODES_PENDING = "NodesPending"
+NODES_DIVERGED = "NodesDiverged"
+ROTATION = "Rotation"
+WRITER_TRANSFER = "WriterTransfer"
+NOT_IN_USE = "NotInUse"
+NOT_YET_EFFECTIVE = "NotYetEffective"
+UNKNOWN_WRITER = "UnknownWriter"
+NO_WRITER = "NoWriter"
+LEASE_EDITED = "LeaseEdited"
+SINK_SECRET_MISSING = "SinkSecretMissing"  # noqa: S105 - a reason, not a secret
+DEAD_LETTERS_GROWING = "DeadLettersGrowing"
+WORLD_COPIED = "WorldCopied"
+SUPERVISOR_FAILED = "SupervisorFailed"
+RECONCILE_FAILED = "ReconcileFailed"
+
+# Reasons of events alone.
+WORLD_INITIALIZED = "WorldInitialized"
+FORMER_WORLD_ADOPTED = "FormerWorldAdopted"
+WRITER_CHANGED = "WriterChanged"
+WRITER_TRANSFERRED = "WriterTransferred"
+TRANSFER_REFUSED = "TransferRefused"
+LEASE_MADE_AGAIN = "LeaseMadeAgain"
+VOLUME_GIVEN_UP = "VolumeGivenUp"
+VALIDATOR_JOINED = "ValidatorJoined"
+VALIDATOR_LEFT = "ValidatorLeft"
+VALIDATOR_REPLACED = "ValidatorReplaced"
+KEY_ROTATED = "KeyRotated"
+KEY_REVOKED = "KeyRevoked"
+REVOCATION_CONVERGED = "RevocationConverged"
+REVOCATION_STALLED = "RevocationStalled"
+BEAT_POSTPONED = "BeatPostponed"
+EQUIVOCATION = "Equivocation"
+GENESIS_MISMATCH = "GenesisMismatch"
+DEAD_LETTERS_REPLAYED = "DeadLettersReplayed"
+OTHER_OPERATOR = "OtherOperator"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Condition:
+    """One statement about a resource, with a stable reason and a message that says what to do."""
+
+    type: str
+    status: str
+    reason: str
+    message: str = ""
+
+
+def true(kind: str, reason: str = AS_EXPECTED, message: str = "") -> Condition:
+    """Returns a condition that is True."""
+    return Condition(type=kind, status=TRUE, reason=reason, message=message)
+
+
+def false(kind: str, reason: str = AS_EXPECTED, message: str = "") -> Condition:
+    """Returns a condition that is False."""
+    return Condition(type=kind, status=FALSE, reason=reason, message=message)
+
+
+def unknown(kind: str, reason: str, message: str) -> Condition:
+    """Returns a condition that is not known now."""
+    return Condition(type=kind, status=UNKNOWN, reason=reason, message=message)
+
+
+def dated(found: Iterable[Condition], before: Stored, *, now_ms: int) -> list[dict[str, Any]]:
+    """Returns conditions as they are written; the transition time of one moves only when its status does."""
+    rows = []
+    for item in found:
+        known = before.get(item.type, {})
+        same = known.get("status") == item.status and known.get("lastTransitionTime")
+        rows.append(
+            {
+                "type": item.type,
+                "status": item.status,
+                "lastTransitionTime": known["lastTransitionTime"] if same else timestamp(now_ms),
+                "reason": item.reason,
+                "message": item.message[:MAX_MESSAGE],
+            }
+        )
+    return rows
+
+
+def listing(items: Sequence[str], *, limit: int = 5) -> str:
+    """Returns names for a message, cut after a few."""
+    text = ", ".join(items[:limit])
+    return f"{text} and {len(items) - limit} more" if len(items) > limit else text

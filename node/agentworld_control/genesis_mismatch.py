@@ -1,0 +1,34 @@
+"""The status message for validators that run different geneses."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from agentworld_client.status import NodeStatus
+from agentworld_control.conditions import listing
+
+_REPLACE = "`agentworld down`, then `agentworld join INVITATION --replace-genesis`, which keeps all keys and data"
+
+
+def describe_mismatch(statuses: Collection[NodeStatus], *, is_party: bool) -> str:
+    """Return which validators report another genesis hash and what to do, or an empty string if none does."""
+    members_by_hash: dict[str, set[str]] = {}
+    for member in (member for status in statuses for member in status.members if member.other_genesis_hash):
+        members_by_hash.setdefault(member.other_genesis_hash, set()).add(member.node_id)
+    if not members_by_hash:
+        return ""
+    others = ", ".join(f"{found} at {listing(sorted(names))}" for found, names in sorted(members_by_hash.items()))
+    own = listing(sorted({status.genesis_hash for status in statuses}))
+    cause = f"validators with different genesis hashes refuse each other: {own} here, but {others}"
+    if not is_party:
+        return f"{cause}. Check that no second world has the same ID and keys"
+    # A peer's hash is only its own claim. So we never tell a party with blocks to give its genesis up.
+    if any(status.head.height for status in statuses):
+        return (
+            f"{cause}. This genesis has blocks, so keep it. Send those parties the invitation of `agentworld invite`,"
+            f" with which they run {_REPLACE}"
+        )
+    return (
+        f"{cause}. Agree on one genesis: the one with blocks, if there is one. A party that has it runs `agentworld"
+        f" invite`, and each party with another one runs {_REPLACE}"
+    )

@@ -1,0 +1,257 @@
+"""What only the home of a world has: keys, network identities and manifests; kept encrypted for people of its choice.
+
+The home encrypts it, for it has the keys, and the nodes carry it to the bucket, for they have the key of that.
+"""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import json
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from agentworld_client.util.extras import pip_install
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
+from agentworld_core.hashing import content_id
+from agentworld_core.ids import peer_id_of
+from agentworld_core.membership.directory import key_entry, trusted_key_ids, usable_governance
+from agentworld_core.membership.rotation import KeyRing
+from agentworld_core.messages import Directory, KeyEntry
+from agentworld_core.planning.node_config import SealedKeys
+from agentworld_core.signing import Ed25519Signer, Signer, verify_bytes
+
+FORMAT = 1
+
+
+@dataclass(frozen=True)
+class KeptKey:
+    """The generations of a MembershipKey, and those private halves that there are."""
+
+    ring: KeyRing
+    signers: Mapping[int, Ed25519Signer]
+
+    def with_signer(self, entry: KeyEntry, asked: int, signer: Ed25519Signer) -> KeptKey:
+        """Returns the key with one more private half."""
+        others = [item for item in self.ring.generations if item.generation != entry.generation]
+        ring = dataclasses.replace(
+            self.ring,
+            generations=tuple(sorted((*others, entry), key=lambda item: item.generation)),
+            asked={**self.ring.asked, entry.generation: asked},
+        )
+        return KeptKey(ring, {**self.signers, entry.generation: signer})
+
+    def signing_with(self, trusted: Collection[str]) -> KeptKey:
+        """Returns the key with one active that is trusted, if there is one."""
+        usable = [signer.key_id for _, signer in sorted(self.signers.items()) if signer.key_id in trusted]
+        if self.ring.active_key_id in usable or not usable:
+            return self
+        return KeptKey(dataclasses.replace(self.ring, active_key_id=usable[-1]), self.signers)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kept:
+    """What a world cannot be made again without, besides its blocks; ``identities`` are by id of the validator."""
+
+    manifests: Sequence[Mapping[str, Any]]
+    keys: Mapping[str, KeptKey]
+    identities: Mapping[str, Ed25519Signer]
+
+    @property
+    def key_ids(self) -> set[str]:
+        """The ids of the keys whose private half is there."""
+        return {signer.key_id for key in self.keys.values() for signer in key.signers.values()}
+
+    def encode(self) -> bytes:
+        """Returns the document, the same for the same content."""
+        return _text_of(self._document())
+
+    def signed(self, signers: Collection[Signer], *, genesis_hash: str, made_ms: int) -> bytes:
+        """Returns the document with the signatures of these keys, by which a restored world believes it.
+
+        Earlier releases read it too.
+        """
+        document = self._document() | {"genesisHash": genesis_hash, "madeMs": made_ms}
+        data = _signed_bytes(document)
+        return _text_of(document | {"signatures": {signer.key_id: signer.sign(data).hex() for signer in signers}})
+
+    def _document(self) -> dict[str, Any]:
+        keys = {
+            name: {
+                "activeKeyId": kept.ring.active_key_id,
+                "generations": [
+                    {
+                        "generation": entry.generation,
+                        "asked": kept.ring.asked.get(entry.generation, entry.generation),
+                        "publicKey": entry.public_key.hex(),
+                        "privateKey": _text(kept.signers.get(entry.generation)),
+                    }
+                    for entry in kept.ring.generations
+                ],
+            }
+            for name, kept in self.keys.items()
+        }
+        return {
+            "format": FORMAT,
+            "manifests": list(self.manifests),
+            "keys": keys,
+            "identities": {name: _text(signer) for name, signer in self.identities.items()},
+        }
+
+    def completed(self, others: Sequence[Kept], directory: Directory) -> Kept:
+        """Returns the same with the keys and identities that a directory trusts, from whichever copy has them.
+
+        The newest copy may have been made after a key was lost, and an older block needs the keys of then.
+        """
+        trusted, keys = trusted_key_ids(directory), dict(self.keys)
+        for name, other in [(name, key) for copy in others for name, key in copy.keys.items()]:
+            known = keys.get(name, KeptKey(KeyRing(), {}))
+            for entry in other.ring.generations:
+                signer = other.signers.get(entry.generation)
+                if entry.key_id in trusted and signer is not None and entry.generation not in known.signers:
+                    known = known.with_signer(entry, other.ring.asked.get(entry.generation, entry.generation), signer)
+            keys[name] = known
+        peer_ids = {member.member_id: member.peer_id for member in directory.members}
+        found = [item for copy in others for item in copy.identities.items()]
+        lost = {node_id: one for node_id, one in found if peer_ids.get(node_id) == peer_id_of(one.public_key)}
+        active = {name: key.signing_with(trusted) for name, key in keys.items()}
+        return dataclasses.replace(self, keys=active, identities={**self.identities, **lost})
+
+    @staticmethod
+    def decode(data: bytes) -> Kept:
+        """Returns what a document says; a typed error for one of a newer version, and for anything else."""
+        try:
+            document = json.loads(data)
+            if document["format"] != FORMAT:
+                raise NewerFormat("the copy of the keys", document["format"], known=FORMAT, field="keys")
+            return Kept(
+                manifests=tuple(document["manifests"]),
+                keys={name: _key(item) for name, item in document["keys"].items()},
+                identities={name: Ed25519Signer.from_pem(pem.encode()) for name, pem in document["identities"].items()},
+            )
+        except (ValueError, LookupError, TypeError, AttributeError) as error:
+            raise InvalidField("is no copy of the keys of a world", field="keys") from error
+
+
+def _text_of(document: Mapping[str, Any]) -> bytes:
+    return (json.dumps(document, indent=2, sort_keys=True) + "\n").encode()
+
+
+def _text(signer: Ed25519Signer | None) -> str | None:
+    return None if signer is None else signer.pem().decode()
+
+
+def _key(item: Mapping[str, Any]) -> KeptKey:
+    rows = item["generations"]
+    ring = KeyRing(
+        generations=tuple(key_entry(bytes.fromhex(row["publicKey"]), row["generation"]) for row in rows),
+        asked={row["generation"]: row["asked"] for row in rows},
+        active_key_id=item["activeKeyId"],
+    )
+    private = {row["generation"]: row["privateKey"] for row in rows if row["privateKey"]}
+    return KeptKey(ring, {number: Ed25519Signer.from_pem(pem.encode()) for number, pem in private.items()})
+
+
+def as_applied(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a manifest as a person would apply it again, from an object as Kubernetes has it."""
+    metadata = {name: stored["metadata"][name] for name in ("name", "labels") if stored["metadata"].get(name)}
+    return {"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata, "spec": stored["spec"]}
+
+
+# Encryption by age, which people can open without this software.
+
+_REMEDY = "name the file that `age-keygen` wrote for one of spec.backup.recipients"
+
+
+def seal(
+    kept: Kept,
+    recipients: Sequence[str],
+    *,
+    before: SealedKeys,
+    now_ms: int,
+    genesis_hash: str = "",
+    signers: Collection[Signer] = (),
+) -> SealedKeys:
+    """Returns the copy for these recipients: the one from before while it has the same content, none without anybody.
+
+    ``signers`` are the governance keys that the home has. Whoever restores the world believes no other copy.
+
+    Its name says when it was made, so that the newest comes last, and what is in it. That tells nobody anything: the
+    content has private keys, which cannot be guessed. Raises NotAvailable where age is not installed.
+    """
+    if not recipients:
+        return SealedKeys()
+    lines = [*sorted(recipients), genesis_hash, *sorted(signer.key_id for signer in signers)]
+    digest = content_id("\n".join(lines).encode() + b"\n" + kept.encode())[:32]
+    if before.name.endswith(digest):
+        return before
+    age = _age()
+    content = kept.signed(signers, genesis_hash=genesis_hash, made_ms=now_ms)
+    sealed = age.encrypt(content, [age.x25519.Recipient.from_str(recipient) for recipient in recipients])
+    return SealedKeys(name=f"{now_ms:015d}-{digest}", data=base64.b64encode(sealed).decode())
+
+
+@dataclass(frozen=True, kw_only=True)
+class OpenedCopy:
+    """What a copy holds, and who says so: anybody may encrypt one for a public key and put it into the bucket."""
+
+    kept: Kept
+    made_ms: int = 0
+    genesis_hash: str = ""
+    signed: bytes = b""
+    signatures: Mapping[str, bytes] = dataclasses.field(default_factory=dict)
+
+    def is_by(self, directory: Directory, *, genesis_hash: str, revoked: Collection[str]) -> bool:
+        """True when as many governance keys of the directory have signed the copy as it takes to change members."""
+        valid = [
+            key
+            for key in usable_governance(directory, revoked)
+            if verify_bytes(key.public_key, self.signatures.get(key.key_id, b""), self.signed)
+        ]
+        return self.genesis_hash == genesis_hash and len(valid) >= directory.governance_threshold
+
+
+def unseal(sealed: bytes, identities: str) -> Kept:
+    """Returns what a copy holds, whoever has made it; ``identities`` is the text of a file of ``age-keygen``."""
+    return open_copy(sealed, identities).kept
+
+
+def open_copy(sealed: bytes, identities: str) -> OpenedCopy:
+    """Returns a copy with its signatures; ``identities`` is the text of a file that ``age-keygen`` has written."""
+    age = _age()
+    lines = [line.strip() for line in identities.splitlines()]
+    try:
+        keys = [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
+    except age.IdentityError:
+        raise InvalidField("holds no private key of age", field="--identity", remedy=_REMEDY) from None
+    try:
+        content = age.decrypt(sealed, keys)
+    except age.DecryptError:
+        raise InvalidField("does not open the keys of this world", field="--identity", remedy=_REMEDY) from None
+    kept, document = Kept.decode(content), json.loads(content)
+    try:
+        return OpenedCopy(
+            kept=kept,
+            made_ms=int(document["madeMs"]),
+            genesis_hash=str(document["genesisHash"]),
+            signatures={key_id: bytes.fromhex(text) for key_id, text in document.pop("signatures").items()},
+            signed=_signed_bytes(document),
+        )
+    except (ValueError, LookupError, TypeError, AttributeError):  # of an earlier release, which signed none
+        return OpenedCopy(kept=kept)
+
+
+def _signed_bytes(document: Mapping[str, Any]) -> bytes:
+    """Returns what the signatures cover; no message has such a name, so none can be taken for one of these."""
+    return b"agentworld/v1/kept_keys\0" + _text_of(document)
+
+
+def _age() -> Any:
+    # Late, because few worlds have such a copy, and not everybody who has keys has the library.
+    try:
+        import pyrage
+    except ImportError as error:
+        says = "the library that encrypts the keys of a world, and opens them, is not installed"
+        raise NotAvailable(says, field="spec.backup.recipients", remedy=f"{pip_install()} pyrage") from error
+    return pyrage

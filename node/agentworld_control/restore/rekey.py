@@ -1,0 +1,101 @@
+"""New validators for a world whose validators have lost their keys, as governance decides.
+
+Nobody is left who could vote for the block that would announce them. So the directory that names them governs the very
+block that carries it (``core.ledger.chain.renewed``), and it takes nothing but the signatures of governance.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Sequence
+
+from agentworld_client.bucket.source import BucketSource
+from agentworld_client.keys import generate
+from agentworld_control.restore.key_backup import Kept, KeptKey
+from agentworld_control.restore.restore_point import Copy, check_voters, last_directory
+from agentworld_core.ids import peer_id_of
+from agentworld_core.membership.directory import (
+    DirectoryChanges,
+    find_member,
+    key_entry,
+    missing_voters,
+    next_directory,
+)
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import governance_keys, parties
+from agentworld_core.membership.rotation import KeyRing
+from agentworld_core.messages import Directory
+from agentworld_core.planning.cluster import Topology
+from agentworld_core.planning.genesis import member_of
+from agentworld_core.signing import Ed25519Signer
+
+_NONE = KeptKey(KeyRing(), {})
+
+
+async def keys_to_go_on(
+    source: BucketSource,
+    copy: Copy,
+    topology: Topology,
+    *,
+    new_keys: bool,
+    now_ms: int,
+    others: Sequence[Ed25519Signer] = (),
+) -> tuple[Kept, Draft | None]:
+    """Returns the keys with which a restored world goes on; ``others`` are keys that people have besides.
+
+    Where too few validators have theirs, and ``new_keys`` allows it, they get others, and the directory that names
+    these comes with them. Raises InvalidField where nothing could ever be decided.
+    """
+    kept = (_of_party(copy, topology.party) if topology.party else copy).keys(topology)
+    kept = kept or Kept(manifests=(), keys={}, identities={})
+    held = kept.key_ids.union(signer.key_id for signer in others)
+    if new_keys and not topology.party and missing_voters(copy.directory, held):
+        return renew_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
+    check_voters(copy.directory, held, topology.party)
+    return kept, None
+
+
+def _of_party(copy: Copy, party: str) -> Copy:
+    """Returns a copy whose directory names the keys of one party alone."""
+    key_id = governance_keys(copy.directory).get(party)
+    own = dataclasses.replace(
+        copy.directory,
+        members=parties(copy.directory).get(party, ()),
+        governance=tuple(key for key in copy.directory.governance if key.key_id == key_id),
+    )
+    return dataclasses.replace(copy, directory=own)
+
+
+def renew_validators(
+    kept: Kept, topology: Topology, last: Directory, *, now_ms: int, others: Sequence[Ed25519Signer] = ()
+) -> tuple[Kept, Draft]:
+    """Returns what is kept with a new key for each validator, and the directory that names them alone.
+
+    ``last`` is the latest directory of the world. The governance keys that are kept, or among ``others``, have signed;
+    ``Draft.missing`` says who else has to.
+    """
+    keys, identities, members = dict(kept.keys), dict(kept.identities), []
+    for name in topology.governance_keys:
+        public_key = topology.key(name).spec.public_key
+        for entry in last.governance:
+            if entry.public_key.hex() == public_key and not keys.get(name, _NONE).ring.generations:
+                asked = {entry.generation: entry.generation}
+                ring = KeyRing(generations=(entry,), asked=asked, active_key_id=entry.key_id)
+                keys[name] = KeptKey(ring, {})  # its private half is kept elsewhere
+    for node in topology.members:
+        before, known = keys.get(node.key, _NONE), find_member(last, node.node_id)
+        used = [entry.generation for entry in (*before.ring.generations, *(known.keys if known else ()))]
+        signer, identity = generate(), identities.setdefault(node.node_id, generate())
+        entry = key_entry(signer.public_key, max(used, default=0) + 1)
+        keys[node.key] = before.with_signer(entry, topology.key(node.key).spec.generation, signer).signing_with(
+            [entry.key_id]
+        )
+        members.append(member_of(node, peer_id_of(identity.public_key), (entry,)))
+    changes = DirectoryChanges(members=members, reason="the validators have lost their keys")
+    directory = dataclasses.replace(next_directory(last, changes, now_ms=now_ms), activation_delay=0)
+    governance = [entry.key_id for entry in last.governance]
+    held = [*others, *(signer for key in keys.values() for signer in key.signers.values())]
+    signers = {signer.key_id: signer for signer in held if signer.key_id in governance}
+    draft = functools.reduce(Draft.signed, signers.values(), Draft(document=directory, current=last))
+    return dataclasses.replace(kept, keys=keys, identities=identities), draft

@@ -1,0 +1,202 @@
+"""The copy of a world in its bucket, and whether a world can go on with it.
+
+Only what is small is read here. Nodes check and execute the blocks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any
+
+from agentworld_client.bucket.source import BucketSource
+from agentworld_control.conditions import listing
+from agentworld_control.restore.key_backup import Kept, OpenedCopy, open_copy
+from agentworld_control.restore.key_backup import unseal as unseal  # noqa: PLC0414 - programs import it from here
+from agentworld_control.restore.unsigned_backup import keys_named
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
+from agentworld_core.ledger.validate import check_alone
+from agentworld_core.manifests.resources import Resource, Validator
+from agentworld_core.membership.directory import check_next_directory, missing_voters
+from agentworld_core.membership.parties import governance_keys
+from agentworld_core.membership.revocation import check_revocation
+from agentworld_core.messages import Directory, Revocation
+from agentworld_core.planning.cluster import Topology
+
+
+@dataclass(frozen=True, kw_only=True)
+class Copy:
+    """What a bucket has of a world up to its last ``height``; ``is_past`` says that there are later blocks.
+
+    ``directory`` is the one in force. ``kept`` are the keys and manifests of the newest copy that governance has
+    signed, None where there is none. ``opened`` are all copies that somebody opens, the newest first: of these only
+    keys count that the directory names. ``ignored`` says what else does not count.
+    """
+
+    height: int
+    is_past: bool
+    directory: Directory
+    kept: Kept | None
+    opened: tuple[Kept, ...] = ()
+    revocations: tuple[Revocation, ...] = ()
+    ignored: tuple[str, ...] = ()
+
+    def keys(self, topology: Topology) -> Kept | None:
+        """Returns the keys and manifests with which a world of this plan goes on, None where nobody opens any.
+
+        The newest copy may have been made after a key was lost, and an older block needs the keys of then.
+        """
+        if not self.opened:
+            return self.kept
+        named = keys_named(self.opened, self.directory, topology)
+        return named if self.kept is None else self.kept.completed([named], self.directory)
+
+
+async def find_copy(source: BucketSource, *, height: int | None, identity: str | None) -> Copy:
+    """Returns the copy up to a height, or the newest block; ``identity`` opens the keys.
+
+    Whoever writes to the bucket is not believed: what counts follows from the genesis by signatures. Raises a typed
+    error that says what is missing.
+    """
+    tip = await source.tip()
+    if tip is None:
+        remedy = (
+            "wait until storage.bucketComplete is true in the status of the world; older nodes list no blocks there"
+        )
+        raise NotFound("no block of this world is listed in the bucket yet", field="bucket", remedy=remedy)
+    if height is not None and height > tip.height:
+        raise NotAvailable(f"the newest block there is {tip.height}", field="--height", value=height)
+    last = await source.block(tip.height if height is None else height)
+    directories, ignored = await _directories(source)
+    epoch = last.block.directory_epoch
+    if not 1 <= epoch <= len(directories):
+        raise NotFound("the bucket has no such epoch", field="epoch", value=epoch, remedy="; ".join(ignored) or None)
+    # Else anybody who has an old key of governance could name the epoch in which it counted.
+    check_alone(last, directories[epoch - 1])
+    # Keys and revocations may be newer than an older block: those of later directories follow from it too.
+    later = directories[epoch - 1 :]
+    revocations, unproven = await _revocations(source, later)
+    kept, opened = None, tuple[Kept, ...]()
+    if identity is not None:
+        kept, opened = await _keys(source, identity, later, revoked=[item.key_id for item in revocations])
+        ignored += () if kept else (_UNSIGNED,)
+    return Copy(
+        height=last.block.height,
+        is_past=last.block.height < tip.height,
+        directory=directories[epoch - 1],
+        kept=kept,
+        opened=opened,
+        revocations=revocations,
+        ignored=(*ignored, *unproven),
+    )
+
+
+_UNSIGNED = (
+    "no copy of the keys there is signed by enough governance keys, so only keys and members that the signed directory"
+    " names come from it. What else the manifests of the world said has to be given again"
+)
+
+
+async def _directories(source: BucketSource) -> tuple[list[Directory], tuple[str, ...]]:
+    """Returns the directories from that of the genesis on, each signed by the one before, and a word on the others."""
+    first, *others = await source.directories()
+    found, strangers = [first], list[str]()
+    for directory in others:
+        try:
+            check_next_directory(found[-1], directory)
+        except AgentWorldError as error:
+            strangers.append(f"a directory of epoch {directory.epoch} is ignored: {error}")
+        else:
+            found.append(directory)
+    return found, tuple(strangers)
+
+
+async def _revocations(
+    source: BucketSource, directories: Sequence[Directory]
+) -> tuple[tuple[Revocation, ...], tuple[str, ...]]:
+    """Returns the revocations that one of these directories proves, and a word on the others."""
+    found, strangers = list[Revocation](), list[str]()
+    for statement in (await source.revocations()).statements:
+        await asyncio.sleep(0)  # there may be thousands, and an operator has other work
+        if any(_proves(directory, statement) for directory in directories):
+            found.append(statement)
+        else:
+            strangers.append(statement.key_id)
+    says = f"revocations that governance has not signed are ignored, of the keys {listing(strangers)}"
+    return tuple(found), (says,) if strangers else ()
+
+
+def _proves(directory: Directory, statement: Revocation) -> bool:
+    try:
+        check_revocation(statement, directory, forced=True)
+    except AgentWorldError:
+        return False
+    return True
+
+
+async def _keys(
+    source: BucketSource, identity: str, directories: Sequence[Directory], *, revoked: Collection[str]
+) -> tuple[Kept | None, tuple[Kept, ...]]:
+    """Returns the newest copy of the keys that governance has signed, and all copies that somebody may open."""
+    copies = await source.sealed_keys()
+    if not copies:
+        remedy = "name the folder `keys` of a copy of the world with --keys"
+        raise NotFound("the bucket has no keys of this world", field="--identity", remedy=remedy)
+    opened, problem = list[OpenedCopy](), None
+    for data in copies:
+        try:
+            opened.append(open_copy(data, identity))
+        except InvalidField as error:  # of a time when other people were named, or of somebody who is none of them
+            problem = problem or error
+    if problem is not None and not opened:
+        raise problem
+    signed = [
+        copy
+        for copy in opened
+        if any(copy.is_by(item, genesis_hash=source.genesis_hash, revoked=revoked) for item in directories)
+    ]
+    newest = max(signed, key=lambda copy: copy.made_ms, default=None)
+    return newest.kept if newest else None, tuple(copy.kept for copy in opened)
+
+
+async def last_directory(source: BucketSource, copy: Copy) -> Directory:
+    """Returns the latest directory that a block of a copy has carried; it may not be in force yet."""
+    for directory in (await source.directories())[copy.directory.epoch : copy.directory.epoch + 1]:
+        for carrier in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
+            change = (await source.header(carrier)).directory_change
+            if change is not None and change.epoch == directory.epoch:
+                return directory
+    return copy.directory
+
+
+def check_voters(directory: Directory, key_ids: Collection[str], party: str = "") -> None:
+    """Raises InvalidField unless enough validators have a key that counts: no others could ever be brought in.
+
+    A party needs its governance key alone, with which it replaces all its others.
+    """
+    own = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
+    if (party or own) and not any(key_id in key_ids for key_id in own):
+        says = f"the governance key of {f'a party {party}' if party else 'this party'} is not there"
+        remedy = "open the keys in the bucket with --identity FILE; where they are lost, join anew with another card"
+        raise InvalidField(says, field="keys", remedy=remedy)
+    if missing := missing_voters(directory, key_ids):
+        raise InvalidField(
+            f"the keys of {', '.join(missing)} are not there, and without them no block can be decided",
+            field="keys",
+            remedy="open those in the bucket with --identity FILE, or name the folder `keys` of a copy with --keys;"
+            " where they are lost for good, --new-keys makes others, which the holders of the governance keys sign",
+        )
+
+
+def identity_secrets(resources: Iterable[Resource], kept: Kept) -> list[dict[str, Any]]:
+    """Returns the Secrets that Validators name for their network identities, as people had made them."""
+    entries: dict[str, dict[str, str]] = {}
+    for validator in (item for item in resources if isinstance(item, Validator)):
+        named, identity = validator.spec.identity.secret_ref, kept.identities.get(validator.spec.validator_id)
+        if named is not None and identity is not None:
+            entries.setdefault(named.name, {})[named.key] = identity.pem().decode()
+    return [
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}
+        for name, data in entries.items()
+    ]
