@@ -10,7 +10,7 @@ from agentworld_client.governance import Governor, manifest_for, read_value
 from agentworld_client.submit import Agent
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "modules" / "counter"
 CODE = (EXAMPLE / "counter.wasm").read_bytes()

@@ -20,7 +20,7 @@ from agentworld_core.world import state
 from agentworld_core.world.errors import REFUSALS
 from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.kernel import StepInput, step
-from agentworld_core.world.modules import records
+from agentworld_core.world.modules import state_records as records
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.tree import Tree
 from tests.unit.core.world.agents import signer

@@ -5,14 +5,14 @@ from __future__ import annotations
 import dataclasses
 
 from agentworld_client.gateway import MAX_ANSWER_BYTES
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT
-from agentworld_core.consensus.offers import OFFER_BYTES
-from agentworld_core.content import MAX_BLOB_BYTES
+from agentworld_core.consensus.compact_proposals import OFFER_BYTES
 from agentworld_core.ledger.block import CHUNK_LIMIT, MANIFEST_LIMIT
 from agentworld_core.ledger.chain import SEGMENT_LIMIT
 from agentworld_core.ledger.preview import PREVIEW_BYTES
 from agentworld_core.ordering import origins
-from agentworld_core.world.modules.records import MAX_RECEIPT_BYTES
+from agentworld_core.world.modules.state_records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES
 from agentworld_node.api.limits import MAX_BODY_BYTES
 from agentworld_node.consensus import board, membership, omissions, validator

@@ -12,18 +12,18 @@ from collections.abc import Iterator
 from typing import Any
 
 from agentworld_core.alerts.commands import REPLAY, AlertsCommand
+from agentworld_core.blob_protocol import Contents, GetContents
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.consensus.certificates import certificate_of
+from agentworld_core.consensus.compact_proposals import ProposalOffer
 from agentworld_core.consensus.equivocation import evidence_of
 from agentworld_core.consensus.height import draft_proposal, draft_vote
-from agentworld_core.consensus.offers import ProposalOffer
 from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
-from agentworld_core.content import Contents, GetContents
 from agentworld_core.hashing import EMPTY_HASH, content_id, digest
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.block import Execution, HeaderInput, StateChunk, block_hash_of, load_manifest, make_block
 from agentworld_core.ledger.chain import ChainState, Journal
-from agentworld_core.ledger.first_state import FirstState
+from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.ledger.preview import preview_of
@@ -58,7 +58,7 @@ from agentworld_core.ordering.origins import ActionOrigins
 from agentworld_core.set_reconciliation import CompareSet, SetDifference, cells_to_bytes, next_size, sketch
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
-from agentworld_core.world.modules.records import EffectRecord, make_receipt, params_hash_of
+from agentworld_core.world.modules.state_records import EffectRecord, make_receipt, params_hash_of
 from agentworld_core.world.state import RULES
 from agentworld_core.world.tree import StateProof, Tree, TreeInner, parse_node
 from agentworld_node.consensus.parts import GetPart, Part

@@ -16,8 +16,8 @@ from agentworld_client.util.extras import how_to_install
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import ACTION, Trigger, parse_output
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import CallFailed
+from agentworld_core.world.modules.state_reader import Reader
 from agentworld_core.world.state import RULES
 
 _RULES = ModuleManifest(

@@ -21,9 +21,9 @@ from agentworld_client.rule_failures import RuleFailed, RuleFailedWarning, RuleF
 from agentworld_core.errors import NotFound
 from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED, STEP_BEAT
-from agentworld_core.world.modules.documents import kind_matches
 from agentworld_core.world.modules.execution import MAX_CASCADE
 from agentworld_core.world.modules.output import ACTION, kinds_of
+from agentworld_core.world.modules.parsing import kind_matches
 
 MAX_FAILURES_SHOWN = 10
 

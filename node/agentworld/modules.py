@@ -14,8 +14,8 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
 from agentworld_core.world.modules.description import SUFFIX, described
-from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.genesis_modules import check_module
+from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
 
 

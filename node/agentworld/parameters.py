@@ -15,7 +15,7 @@ from typing import Any
 
 from agentworld.values import alone
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.signatures import Signatures, parameters_in, refused
+from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, refused
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 _WORDS = {

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld.values import alone
-from agentworld_core.world.modules.signatures import Signatures, rules_for_actions
+from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions
 
 
 def payload_of(function: Callable[..., Any]) -> dict[str, Any] | None:

@@ -20,7 +20,7 @@ from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_hash
-from agentworld_core.ledger.first_state import FirstState, state_of
+from agentworld_core.ledger.fork_state import FirstState, state_of
 from agentworld_core.messages import GENESIS_LIMIT
 
 

@@ -6,7 +6,7 @@ from agentworld_client.keys import generate, load, save
 from agentworld_client.util.files import user_folder
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
-from agentworld_core.ledger.first_state import first_state
+from agentworld_core.ledger.fork_state import first_state
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer

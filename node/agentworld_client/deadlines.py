@@ -19,7 +19,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.parties import parties
 from agentworld_core.membership.rotation import Wait, is_at_rest
-from agentworld_core.planning.roll import PARTY_TURN_MS
+from agentworld_core.planning.rollout import PARTY_TURN_MS
 
 MAX_WAITS = 16
 

@@ -14,9 +14,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.actions import payloads_by
 from agentworld_core.world.modules.apply import open_table, read_artifact
 from agentworld_core.world.modules.description import action_kinds, take_payload
-from agentworld_core.world.modules.documents import kind_matches, read_json, take_pattern
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.modules.manifest import ModuleManifest
+from agentworld_core.world.modules.parsing import kind_matches, read_json, take_pattern
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
 from agentworld_core.world.payloads import meaning, refusal
 from agentworld_core.world.state import StateDraft

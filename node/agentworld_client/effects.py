@@ -21,7 +21,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.world.modules.apply import EFFECT_QUEUED
 from agentworld_core.world.modules.governance import EFFECT_SETTLE
-from agentworld_core.world.modules.records import EffectRecord, make_receipt, params_hash_of, sign_receipt
+from agentworld_core.world.modules.state_records import EffectRecord, make_receipt, params_hash_of, sign_receipt
 
 _PREFIX = "effect/"
 

@@ -12,7 +12,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.ids import check_id
 from agentworld_core.world.modules.apply import MODULE_EMITTED, MODULE_STATE_UPDATED
-from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import KindIndex
 
 

@@ -22,8 +22,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.modules.apply import MAX_ARTIFACT_BYTES, split_artifact
-from agentworld_core.world.modules.changes import parse_changes
-from agentworld_core.world.modules.documents import kind_matches
+from agentworld_core.world.modules.change_sets import parse_changes
 from agentworld_core.world.modules.governance import (
     ARTIFACT_PUT,
     MAX_REASON,
@@ -34,7 +33,8 @@ from agentworld_core.world.modules.governance import (
     PROPOSAL_SHADOW,
 )
 from agentworld_core.world.modules.manifest import POST_EVENT, ModuleManifest, parse_manifest
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.parsing import kind_matches
+from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
     ChangesRecord,

@@ -8,7 +8,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
 from agentworld_core.codec import Value, decode_value
 from agentworld_core.world.modules.genesis_modules import next_version
-from agentworld_core.world.modules.records import ActiveRecord, RegistryRecord
+from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRecord
 
 
 async def choose_version(client: GatewayClient, manifest: Mapping[str, Value], *, is_placeholder: bool) -> str:

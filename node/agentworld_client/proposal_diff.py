@@ -11,10 +11,10 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_core.world.modules.changes import ChangeSet, parse_changes
+from agentworld_core.world.modules.change_sets import ChangeSet, parse_changes
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_core.world.modules.records import ActiveRecord, PreviousRecord, RegistryRecord
 from agentworld_core.world.modules.sandbox import InvalidModule
+from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRecord, RegistryRecord
 
 
 async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) -> list[str]:

@@ -12,7 +12,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import Directory, KeyEntry, Revocation
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import Ed25519Signer
 
 

@@ -34,11 +34,11 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import key_names, parties, party_of, risks
 from agentworld_core.membership.rotation import RefusedChange, is_at_rest
 from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
-from agentworld_core.planning.changes import fixed_modules, not_effective, without_effect
-from agentworld_core.planning.cluster import NodePlan, Topology, tolerated_faults
+from agentworld_core.planning.immutable_fields import fixed_modules, not_effective, without_effect
 from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES, TOO_MANY_LEAVING
+from agentworld_core.planning.topology import NodePlan, Topology, tolerated_faults
 from agentworld_core.world.modules.capacity import size_warning
-from agentworld_core.world.modules.records import APPROVED, PROPOSED
+from agentworld_core.world.modules.state_records import APPROVED, PROPOSED
 
 STALLED_MS = 300_000
 """A wait that makes no progress for this long is reported, such as for a node to confirm a revocation."""

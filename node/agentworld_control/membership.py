@@ -53,7 +53,6 @@ from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.membership.rotation import NodeReport, Rotation, Wait
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
 from agentworld_core.messages import GenesisModule as GenesisModule  # noqa: PLC0414
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.membership import (
     FORCE_REVOKE,
     SIGNED_AT_ONCE,
@@ -69,6 +68,7 @@ from agentworld_core.planning.membership import (
     plan_membership,
     plan_revocations,
 )
+from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer as Ed25519Signer  # noqa: PLC0414
 from agentworld_core.signing import add_signature as add_signature  # noqa: PLC0414
 from agentworld_core.signing import signed_bytes, verify_bytes

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 
 from agentworld_control.backend import HasSigners
 from agentworld_core.ids import peer_id_of
-from agentworld_core.membership.cards import Card, Invitation
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.parties import address_of, labelled
+from agentworld_core.membership.party_cards import Card, Invitation
 from agentworld_core.messages import Directory
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import member_of
+from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
 INVITED_TO = 8

@@ -19,9 +19,9 @@ from agentworld_core.membership.cosigning import Cosigner
 from agentworld_core.membership.directory import check_next_directory, check_proposal
 from agentworld_core.membership.drafts import Draft, read_draft, same_document
 from agentworld_core.messages import Directory, Genesis, GenesisModule, KeyEntry, Revocation
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import build_genesis, sign_genesis
 from agentworld_core.planning.membership import may_follow
+from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, add_signature
 
 log = logging.getLogger(__name__)

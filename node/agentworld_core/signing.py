@@ -24,7 +24,7 @@ from agentworld_core.errors import InvalidField as InvalidField  # noqa: PLC0414
 from agentworld_core.errors import InvalidSignature
 from agentworld_core.hashing import content_id, digest
 from agentworld_core.messages import KeySignature
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 
 _T = TypeVar("_T")
 _DOMAIN = b"agentworld/v1/"

@@ -13,7 +13,7 @@ import yaml
 
 from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
-from agentworld_core.text import decode_text, parse_json_stream, place
+from agentworld_core.text_input import decode_text, parse_json_stream, place
 
 MAX_VALUES = 1_000_000
 _TAG = "tag:yaml.org,2002:"

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.signatures import Signatures, refused, rules_for_actions
+from agentworld_core.world.modules.rule_schema import Signatures, refused, rules_for_actions
 
 _NOT_HERE = "rules see only the state and what happens in the world"
 _CHANCE = "use agentworld.chance: every node must draw the same number"

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.ids import KIND_LENGTH, is_kind
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_core.world.modules.documents import kind_matches
 from agentworld_core.world.modules.output import RULE_DECISION, is_kernel_kind
-from agentworld_core.world.modules.signatures import refused
+from agentworld_core.world.modules.parsing import kind_matches
+from agentworld_core.world.modules.rule_schema import refused
 from agentworld_sandbox.script_calls import ScriptCall, find_calls
 
 _KIND_SYNTAX = (

@@ -29,7 +29,7 @@ from prometheus_client.metrics_core import Metric
 
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.manifests.resources import GROUP
-from agentworld_core.planning.cluster import WORLD_LABEL
+from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_core.terminal import visible
 from agentworld_operator.controller import Controller, Scope
 from agentworld_operator.errors import KubernetesError

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from agentworld_control import conditions as reasons
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.planning.cluster import WORLD_LABEL
+from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.errors import KubernetesError, NotLeading, ReconcileTimeout
 from agentworld_operator.fence import fenced
 from agentworld_operator.kube import OWN_KINDS

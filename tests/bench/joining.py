@@ -18,7 +18,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.solo import solo_block
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.cluster import NEW_WORLD
+from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.observer import Origin, observe
 from agentworld_node.storage.files import File, FileSystem

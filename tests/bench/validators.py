@@ -19,8 +19,8 @@ from agentworld_client.gateway import CBOR, GatewayClient
 from agentworld_core.codec import encode
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import ActionEnvelope, Actions, GenesisModule, Parameters
-from agentworld_core.planning.cluster import NEW_WORLD
 from agentworld_core.planning.node_config import LeaseConfig
+from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.storage.world_file import WORLD as WORLD_FILE
 from agentworld_node.storage.world_file import WorldFile
 from tests.bench.processes import LoadRun, cpu_seconds, free_ports, start, stop_all, wait_for

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_core.planning.cluster import plan_world
+from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.pods import Image, follower_deployment
 from tests.chart.api_server import GROUP, Answer, ApiServer, plural
 from tests.chart.cases import CASES, LARGEST, Case

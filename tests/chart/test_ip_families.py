@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_core.planning.cluster import plan_world
+from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan import services
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
 from localcluster.kubernetes_tools import Toolset

@@ -15,7 +15,7 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
-from agentworld_core.planning.cluster import WORLD_LABEL
+from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_node import metrics
 from agentworld_operator import app
 from tests.chart.crd import ROOT

@@ -14,7 +14,7 @@ import pytest
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.verifier import Verifier
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_node.alerts.queue import RULES, AlertQueue
 from agentworld_node.ledger.archive_import import import_archive
 from agentworld_node.ledger.offline import FolderSource

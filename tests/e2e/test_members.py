@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_client import keys
-from agentworld_core.planning.cluster import NEW_WORLD
+from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_core.signing import Ed25519Signer
 from tests.e2e.kube import (
     PATIENCE_SECONDS,

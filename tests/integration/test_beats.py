@@ -10,7 +10,7 @@ from typing import Any
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_value
 from agentworld_core.codec import decode_value
-from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from tests.clock import EXAMPLE
 from tests.integration.worlds import LocalWorld, until, verify, world
 

@@ -20,7 +20,7 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_core.planning.cluster import plan_world
+from agentworld_core.planning.topology import plan_world
 from agentworld_node.local.processes import free_port
 from agentworld_node.local.state import WorldState
 from agentworld_operator.reconcile.bucket import read_copy

@@ -19,7 +19,7 @@ from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value, decode, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, MalformedEncoding
-from agentworld_core.ledger.first_state import FirstState, first_state, keys_in, taken_over, with_keys
+from agentworld_core.ledger.fork_state import FirstState, first_state, keys_in, taken_over, with_keys
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptList, manifest_of, split_modules
 from agentworld_core.world.modules.manifest import parse_manifest

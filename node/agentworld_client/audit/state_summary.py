@@ -10,7 +10,7 @@ from agentworld_client.events import module_state
 from agentworld_client.json_format import document
 from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode_value, encode_value
-from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.tree import Tree
 
 MOST_PARTS = 50

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from agentworld_core.content import MAX_BLOB_BYTES
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.world_spec import ObjectStoreSpec

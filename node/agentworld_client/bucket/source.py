@@ -17,8 +17,8 @@ from agentworld_client.bucket.layout import (
 )
 from agentworld_client.bucket.object_store import OTHER_OBJECTS, ObjectStore
 from agentworld_client.source import Tip
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT, decode
-from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.errors import HashMismatch, InvalidField, NotFound, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_hash, is_hash

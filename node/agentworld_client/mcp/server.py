@@ -37,8 +37,8 @@ from agentworld_core.errors import AgentWorldError, InvalidField, Paused
 from agentworld_core.hashing import content_id
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR, MAX_MESSAGE_BYTES, MESSAGE_SEND
-from agentworld_core.world.modules.documents import check_size, kind_matches
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
+from agentworld_core.world.modules.parsing import check_size, kind_matches
 from agentworld_core.world.payloads import refusal
 
 log = logging.getLogger(__name__)

@@ -18,7 +18,7 @@ from agentworld_core.manifests.fields import as_manifest, read
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis, Revocations
-from agentworld_core.planning.cluster import WORLD_LABEL
+from agentworld_core.planning.topology import WORLD_LABEL
 
 _KEYS, _GENESIS, _REVOCATIONS, _HEIGHT = "keys.json", "genesis.cbor", "revocations.cbor", "height"
 _PAST, _RENEWAL = "from.json", "renewal.cbor"

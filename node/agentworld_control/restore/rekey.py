@@ -26,8 +26,8 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import governance_keys, parties
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import member_of
+from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
 _NONE = KeptKey(KeyRing(), {})

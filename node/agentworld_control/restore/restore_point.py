@@ -22,7 +22,7 @@ from agentworld_core.membership.directory import check_next_directory, missing_v
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation
-from agentworld_core.planning.cluster import Topology
+from agentworld_core.planning.topology import Topology
 
 
 @dataclass(frozen=True, kw_only=True)

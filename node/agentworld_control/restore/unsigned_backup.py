@@ -16,7 +16,7 @@ from agentworld_control.restore.key_backup import Kept, KeptKey
 from agentworld_core.manifests.resources import API_VERSION
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory, KeyEntry
-from agentworld_core.planning.cluster import EFFECTIVE_ROLES, Topology
+from agentworld_core.planning.topology import EFFECTIVE_ROLES, Topology
 from agentworld_core.signing import Ed25519Signer
 
 

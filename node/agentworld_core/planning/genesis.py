@@ -10,14 +10,14 @@ from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.first_state import FirstState, taken_over
+from agentworld_core.ledger.fork_state import FirstState, taken_over
 from agentworld_core.ledger.genesis import check_genesis, genesis_hash, inherited_state
 from agentworld_core.manifests.fields import InvalidManifest, read
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ArtifactSpec, GenesisSpec, ModuleSpec
-from agentworld_core.membership.cards import Card
 from agentworld_core.membership.directory import check_shape, first_directory, is_shared
 from agentworld_core.membership.parties import check_shares, majority
+from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import (
     GENESIS_LIMIT,
     Genesis,
@@ -28,11 +28,11 @@ from agentworld_core.messages import (
     pieces_of,
     split_modules,
 )
-from agentworld_core.planning.cluster import NodePlan, Topology, world_parameters
+from agentworld_core.planning.topology import NodePlan, Topology, world_parameters
 from agentworld_core.signing import Signer, add_signature
-from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.genesis_modules import check_module, check_size
 from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 

@@ -50,8 +50,8 @@ from agentworld_core.membership.rotation import (
     plan_rotation,
 )
 from agentworld_core.messages import MAX_REVOKED, Directory, KeyEntry, Member, RevokedKey
-from agentworld_core.planning.cluster import NodePlan, Topology
 from agentworld_core.planning.genesis import member_of
+from agentworld_core.planning.topology import NodePlan, Topology
 
 FORCE_REMOVE = "agentworld.dev/force-remove"
 """Set to ``true`` on Validators that leave, or on the World: they may leave although the quorum suffers."""

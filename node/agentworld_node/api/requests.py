@@ -19,7 +19,7 @@ from agentworld_core.codec import decode, encode, schema_number
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NotFound, TooLarge, Unsupported
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH, ActionEnvelope, Actions
-from agentworld_core.text import parse_json
+from agentworld_core.text_input import parse_json
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.api.limits import (
     MAX_BLOCKS,

@@ -27,7 +27,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope, Genesis
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.text import parse_json, parse_json_stream
+from agentworld_core.text_input import parse_json, parse_json_stream
 from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS
 from agentworld_core.world.state import MAX_NONCE
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, app, command

@@ -41,8 +41,8 @@ from agentworld_core.world.actions import EXAMPLES
 from agentworld_core.world.events import AGENT_MOVED
 from agentworld_core.world.modules.apply import ACTION_TAKEN
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
-from agentworld_core.world.modules.records import ActiveRecord, ModuleStateRecord, RegistryRecord
 from agentworld_core.world.modules.sandbox import initial_state
+from agentworld_core.world.modules.state_records import ActiveRecord, ModuleStateRecord, RegistryRecord
 from agentworld_core.world.state import RULES
 from agentworld_node.cli.app import DEFAULT_GATEWAY, OutputOption, app, command, typed
 from agentworld_node.cli.following import is_failure, told, trouble_of

@@ -21,7 +21,7 @@ from agentworld_core.ledger.audit_files import EvidenceFile, check_evidence_file
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Directory, Equivocation, KeyEntry, Member
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, command, command_group
 from agentworld_node.cli.auditing import open_source
 from agentworld_node.cli.output import print_pairs, print_rows

@@ -19,7 +19,7 @@ from pathlib import Path
 from agentworld_client.util.os_errors import LoopErrors, raise_open_files
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_core.text import parse_json
+from agentworld_core.text_input import parse_json
 from agentworld_node.cli.commands import Output
 from agentworld_node.cli.guard import guarded
 from agentworld_node.input_files import read_file

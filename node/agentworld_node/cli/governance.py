@@ -31,9 +31,9 @@ from agentworld_core.membership.parties import key_names
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit
-from agentworld_core.world.modules.documents import take_version
 from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
-from agentworld_core.world.modules.records import APPROVED, SHADOWED, ActiveRecord, ProposalRecord
+from agentworld_core.world.modules.parsing import take_version
+from agentworld_core.world.modules.state_records import APPROVED, SHADOWED, ActiveRecord, ProposalRecord
 from agentworld_core.world.state import BOUNDED_STATE, RulesRecord
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, AgentOption, Answer, Gateway, command, command_group, typed
 from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers, latest_directory

@@ -25,8 +25,8 @@ from agentworld_core.manifests.world_spec import UpdateStrategySpec
 from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.cluster import TRANSFER_TO, WORLD_LABEL
-from agentworld_core.planning.roll import RESTARTED_AT, validators_wait
+from agentworld_core.planning.rollout import RESTARTED_AT, validators_wait
+from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.agents import status_of
 from agentworld_node.cli.app import Answer, Group, OutputOption, command

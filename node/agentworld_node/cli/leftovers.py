@@ -10,7 +10,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_core.world.modules.records import ProposalRecord, RegistryRecord
+from agentworld_core.world.modules.state_records import ProposalRecord, RegistryRecord
 from agentworld_node.cli.module_files import ModuleFile
 
 DEV_AGENT_PREFIX = "dev-"

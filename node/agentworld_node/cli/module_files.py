@@ -13,10 +13,10 @@ import typer
 from agentworld_client.governance import manifest_for
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.description import SUFFIX, described
-from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.manifest import ENTRIES
+from agentworld_core.world.modules.parsing import read_json
 from agentworld_node.input_files import read_file
 
 MANIFEST = "manifest.json"

@@ -9,8 +9,8 @@ from pathlib import Path
 from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
-from agentworld_core.world.modules.reading import READABLE, Reader
-from agentworld_core.world.modules.records import RowCount
+from agentworld_core.world.modules.state_reader import READABLE, Reader
+from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.state import NearRecord, StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_node.cli.output import parse, render

@@ -13,7 +13,7 @@ from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
 from agentworld_core.hashing import content_id
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.manifest import ENTRIES, REDUCER, SYSTEM_LIMITS
 from agentworld_core.world.modules.output import split_answers
 from agentworld_core.world.modules.sandbox import (

@@ -17,7 +17,7 @@ from agentworld_client.util.redaction import redact_urls
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
 from agentworld_core.terminal import visible
-from agentworld_core.text import parse_json
+from agentworld_core.text_input import parse_json
 from agentworld_node.cli.commands import Output, print_json
 from agentworld_node.logs import PlainFormatter
 

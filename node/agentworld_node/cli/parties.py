@@ -28,13 +28,13 @@ from agentworld_core.ledger.early_votes import EarlyVotes
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP, World
 from agentworld_core.membership.addresses import check_address, is_loopback
-from agentworld_core.membership.cards import Card, Invitation, read_invitation
 from agentworld_core.membership.directory import governance_of, is_shared
 from agentworld_core.membership.drafts import Draft, bare, read_draft, same_document
 from agentworld_core.membership.parties import address_of, address_scope_warnings, governance_keys, parties, risks
+from agentworld_core.membership.party_cards import Card, Invitation, read_invitation
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_shared, shared_genesis
+from agentworld_core.planning.topology import Topology
 from agentworld_core.terminal import printable
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Data, Gateway, OutputOption, app, command
 from agentworld_node.cli.commands import print_line

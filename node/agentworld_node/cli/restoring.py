@@ -24,7 +24,7 @@ from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.fields import InvalidManifest, read
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 from agentworld_node.cli.app import Answer, Data, app, command
 from agentworld_node.cli.auditing import GenesisHash, Region, new_sandbox, progress_bar
 from agentworld_node.cli.commands import print_line

@@ -6,7 +6,7 @@ import ast
 from typing import Any
 
 from agentworld_client.description import example
-from agentworld_core.world.modules.signatures import Signatures
+from agentworld_core.world.modules.rule_schema import Signatures
 
 
 def example_of(source: str) -> tuple[str, dict[str, Any]] | None:

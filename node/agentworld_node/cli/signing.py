@@ -20,7 +20,6 @@ from agentworld_client.util.files import write_whole
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.cards import CARD, Card, read_card
 from agentworld_core.membership.directory import (
     DirectoryChanges,
     check_proposal,
@@ -31,9 +30,10 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
 from agentworld_core.membership.parties import check_shares, key_names, majority, parties, without
+from agentworld_core.membership.party_cards import CARD, Card, read_card
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, command, command_group
 from agentworld_node.cli.governance_keys import latest_directory
 from agentworld_node.cli.local import folder_behind, local_worlds

@@ -15,7 +15,7 @@ import typer
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.first_state import first_state
+from agentworld_core.ledger.fork_state import first_state
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft

@@ -8,8 +8,9 @@ from collections.abc import Callable
 from functools import partial
 
 from agentworld_client.util.clock import monotonic_ms
+from agentworld_core.blob_protocol import ANSWER_BYTES, Contents, GetContents, check_contents
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.offers import (
+from agentworld_core.consensus.compact_proposals import (
     LARGE_BYTES,
     MAX_PARTS,
     OFFER_BYTES,
@@ -18,7 +19,6 @@ from agentworld_core.consensus.offers import (
     ProposalOffer,
     whole,
 )
-from agentworld_core.content import ANSWER_BYTES, Contents, GetContents, check_contents
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncoding, NotFound
 from agentworld_core.messages import ProposalBody

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Mapping
 from typing import Annotated
 
+from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import Hash, Id, bytes_up_to, decode, encode, message
-from agentworld_core.consensus.offers import PART_BYTES, OfferedBatches, ProposalOffer
-from agentworld_core.content import Contents
+from agentworld_core.consensus.compact_proposals import PART_BYTES, OfferedBatches, ProposalOffer
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.ids import protocol

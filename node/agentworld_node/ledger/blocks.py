@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import cbor2
 
 from agentworld_client.events import index_of
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import decode, encode
-from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import Execution, load_manifest
 from agentworld_core.ledger.chain import receipts_blob

@@ -19,10 +19,10 @@ from typing import Any
 
 from agentworld_client.events import EventKeys
 from agentworld_client.json_format import lazy_events_document
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import array_head, decode, encode
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.consensus.status import WriteProblem
-from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.errors import (
     AgentWorldError,
     NonceUsed,

@@ -10,7 +10,7 @@ from agentworld_client.json_format import document
 from agentworld_core.codec import decode_value, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ledger.chain import ChainState
-from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.tree import Tree
 
 

@@ -18,9 +18,9 @@ from agentworld_core.manifests.member_specs import ValidatorSpec
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World
 from agentworld_core.messages import MAX_REVOKED, Directory
-from agentworld_core.planning.changes import check_change
-from agentworld_core.planning.cluster import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, why_not_named
+from agentworld_core.planning.immutable_fields import check_change
 from agentworld_core.planning.membership import FORCE_REMOVE, is_forced, why_too_many
+from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, why_not_named
 from agentworld_node.local.manifests import Complaint, Given, RefusedManifests
 
 CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"

@@ -32,8 +32,8 @@ from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import RotationProgress
 from agentworld_core.messages import Genesis, GenesisModule, KeyEntry
-from agentworld_core.planning.cluster import NodePlan, Topology
-from agentworld_core.planning.roll import wait_for_others
+from agentworld_core.planning.rollout import wait_for_others
+from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.local.desired import DesiredState
 from agentworld_node.local.fleet import Fleet

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import Directory
-from agentworld_core.planning.cluster import NodePlan, Topology, live_settings, node_settings, peers_elsewhere
 from agentworld_core.planning.node_config import NodeConfig
+from agentworld_core.planning.topology import NodePlan, Topology, live_settings, node_settings, peers_elsewhere
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.local.processes import LOOPBACK, NodeProcess, bound_log, end_leftover, free_port, is_free
 from agentworld_node.network.port import split_address

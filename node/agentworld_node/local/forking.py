@@ -13,7 +13,7 @@ from typing import Any
 import yaml
 
 from agentworld_core.codec import encode
-from agentworld_core.ledger.first_state import FirstState
+from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.manifests.resources import World
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.local.home import EDITABLE, ORIGIN, WorldFolder, write_file

@@ -19,11 +19,11 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
 from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.cards import Invitation
 from agentworld_core.membership.drafts import Draft, bare, read_draft
+from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_founded_together
+from agentworld_core.planning.topology import Topology
 from agentworld_node.local.fleet import listening_at
 from agentworld_node.local.home import WorldFolder
 from agentworld_node.network.port import MIB, Network, Peer

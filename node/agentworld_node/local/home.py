@@ -59,7 +59,6 @@ from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import GENESIS_LIMIT, Directory, Genesis, Revocation
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.membership import keys_in_use
 from agentworld_core.planning.node_config import (
     PEERS_FILE,
@@ -69,6 +68,7 @@ from agentworld_core.planning.node_config import (
     Renewal,
     SealedKeys,
 )
+from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
 
 log = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_core.manifests.definitions import beyond_definition
+from agentworld_core.manifests.crd_rules import beyond_definition
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
 from agentworld_core.manifests.world_spec import GenesisSpec

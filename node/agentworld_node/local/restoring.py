@@ -27,7 +27,7 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.membership.directory import missing_voters
 from agentworld_core.messages import Revocations
-from agentworld_core.planning.cluster import Topology
+from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.archive_import import import_world
 from agentworld_node.local.desired import DesiredState

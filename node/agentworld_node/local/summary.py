@@ -15,7 +15,7 @@ from agentworld_control.health import judge, one_of_each
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_at_rest
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.planning.topology import NodePlan
 from agentworld_node.local.driver import Pass, has_left
 from agentworld_node.local.fleet import Fleet
 from agentworld_node.local.processes import LOOPBACK

@@ -31,9 +31,9 @@ from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import address_warnings, addresses_of
 from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, manifest_of, split_modules
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.membership import plan_revocations
+from agentworld_core.planning.topology import Topology
 from agentworld_node.api.limits import server_log
 from agentworld_node.api.requests import Handler, errors_as_json, json_of
 from agentworld_node.local.desired import Applied, DesiredState, Outcome, declare, unsupported_fields

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from agentworld_client.events import EventKeys
-from agentworld_core.content import MAX_BLOB_BYTES
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.errors import NewerFormat, StateMismatch, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import is_hash

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from agentworld_client.bucket.object_store import Secrets, in_folder, opened
 from agentworld_client.bucket.source import BucketSource
-from agentworld_core.content import DATA_BYTES
+from agentworld_core.blob_protocol import DATA_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-from agentworld_core.codec import decode, encode
-from agentworld_core.content import (
+from agentworld_core.blob_protocol import (
     ANSWER_BYTES,
     DATA_BYTES,
     MAX_IDS,
@@ -18,6 +17,7 @@ from agentworld_core.content import (
     check_contents,
     contents_of,
 )
+from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
 from agentworld_core.hashing import content_id

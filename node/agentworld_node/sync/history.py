@@ -14,8 +14,15 @@ from functools import partial
 from typing import Any, TypeVar
 
 from agentworld_client.json_format import lazy_events_document
+from agentworld_core.blob_protocol import (
+    ANSWER_BYTES,
+    MAX_BLOB_BYTES,
+    QUESTION_BYTES,
+    Contents,
+    GetContents,
+    check_contents,
+)
 from agentworld_core.codec import decode, encode
-from agentworld_core.content import ANSWER_BYTES, MAX_BLOB_BYTES, QUESTION_BYTES, Contents, GetContents, check_contents
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
     AgentWorldError,

@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from agentworld_client.bucket.source import BucketSource
+from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import Hash, decode, encode, items_up_to, message
-from agentworld_core.content import MAX_BLOB_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, StateMismatch
 from agentworld_core.hashing import content_id

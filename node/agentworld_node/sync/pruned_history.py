@@ -15,8 +15,8 @@ from collections.abc import AsyncIterator, Sequence
 
 from agentworld_client.bucket.object_store import explained_errors, opened
 from agentworld_client.bucket.source import AT_ONCE, BucketSource
+from agentworld_core.blob_protocol import DATA_BYTES
 from agentworld_core.codec import encode
-from agentworld_core.content import DATA_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotAvailable, NotFound, StateMismatch, TooLarge
 from agentworld_core.ledger.validate import check_alone

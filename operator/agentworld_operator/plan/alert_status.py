@@ -10,7 +10,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_core.alerts.redelivery import RedeliveryRecord, later, next_run_ms
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.statuses import MAX_ALERT_CODE
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources.status import milliseconds_of, without_empty
 

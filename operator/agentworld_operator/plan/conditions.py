@@ -11,7 +11,7 @@ from agentworld_client.status import NO_KEYS
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, Stored, false, listing, true
 from agentworld_control.health import judge, one_of_each
-from agentworld_core.planning.cluster import follower_spec
+from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources import objects
 

@@ -17,8 +17,8 @@ from agentworld_core.manifests.resources import API_VERSION, MembershipKey, Meta
 from agentworld_core.membership.directory import is_quorum, is_shared
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Equivocation
-from agentworld_core.planning.cluster import IMPLIED_LABEL, NodePlan
-from agentworld_core.planning.roll import RollStep
+from agentworld_core.planning.rollout import RollStep
+from agentworld_core.planning.topology import IMPLIED_LABEL, NodePlan
 from agentworld_operator.plan.keys import HeldKeys
 from agentworld_operator.plan.pod_state import PodFacts
 from agentworld_operator.resources import objects as names

@@ -13,8 +13,8 @@ from agentworld_core.manifests.resources import Metadata
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
-from agentworld_core.planning.cluster import FOLLOWERS, NodePlan, Topology, live_settings, node_settings
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE, LeaseConfig, NodeConfig, Renewal, SealedKeys
+from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, live_settings, node_settings
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, data_of, metadata, name_of, to_base64

@@ -9,9 +9,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import PodTemplate
 from agentworld_core.manifests.resources import Metadata
-from agentworld_core.planning.cluster import FOLLOWERS, NodePlan, Topology, follower_spec
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
-from agentworld_core.planning.roll import RESTARTED_AT
+from agentworld_core.planning.rollout import RESTARTED_AT
+from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology, follower_spec
 from agentworld_operator.plan import files
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (

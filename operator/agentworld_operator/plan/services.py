@@ -9,7 +9,8 @@ from typing import Any, TypeGuard
 from agentworld_core.manifests.world_spec import ObserverServiceSpec, ServiceSpec
 from agentworld_core.membership.directory import is_quorum
 from agentworld_core.messages import Directory
-from agentworld_core.planning.cluster import (
+from agentworld_core.planning.node_config import host_port
+from agentworld_core.planning.topology import (
     FOLLOWERS,
     VALIDATOR_LABEL,
     WORLD_LABEL,
@@ -18,7 +19,6 @@ from agentworld_core.planning.cluster import (
     follower_spec,
     tolerated_faults,
 )
-from agentworld_core.planning.node_config import host_port
 from agentworld_operator.plan.files import HTTP_PORT
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, metadata, selector

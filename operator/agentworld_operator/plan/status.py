@@ -18,7 +18,7 @@ from agentworld_core.manifests.statuses import ValidatorStatus, WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
 from agentworld_core.membership.parties import parties
 from agentworld_core.messages import Equivocation
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import unsigned_id
 from agentworld_operator.plan.alert_status import alert_totals, redelivery_rows
 from agentworld_operator.plan.conditions import world_conditions

@@ -19,9 +19,9 @@ from agentworld_core.manifests.delivery_spec import SecretEntry
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations
-from agentworld_core.planning.cluster import Topology
+from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.text import decode_text
+from agentworld_core.text_input import decode_text
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.reconcile.home import keys_in
 from agentworld_operator.resources.objects import data_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan import canary
 from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of
 from agentworld_operator.plan.pods import validator_pod

@@ -11,9 +11,9 @@ from agentworld_core.manifests.fields import set_fields
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.parties import party_named
-from agentworld_core.planning.cluster import NodePlan, peers_elsewhere
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
+from agentworld_core.planning.topology import NodePlan, peers_elsewhere
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.facts import WorldFacts, implied_manifest
 from agentworld_operator.plan.pod_state import claim_of, peer_port, pod_facts

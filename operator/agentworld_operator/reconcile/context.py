@@ -16,7 +16,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World
 from agentworld_core.messages import Equivocation
-from agentworld_core.planning.roll import Turns
+from agentworld_core.planning.rollout import Turns
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.reconcile.apply import AppliedVersions
 from agentworld_operator.resources.objects import Object, uid_of

@@ -20,7 +20,6 @@ from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.membership.directory import check_first_directory, check_threshold
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Genesis, split_modules
-from agentworld_core.planning.cluster import Topology
 from agentworld_core.planning.genesis import (
     ARTIFACT_LABEL,
     Resolved,
@@ -29,6 +28,7 @@ from agentworld_core.planning.genesis import (
     names_blobs,
     resolve_modules,
 )
+from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.genesis_modules import check_size
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files

@@ -20,7 +20,7 @@ from agentworld_core.manifests.member_specs import KeyReference
 from agentworld_core.manifests.resources import MembershipKey, Validator
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import Directory, KeyEntry, Revocation
-from agentworld_core.planning.cluster import FOLLOWERS, NodePlan, Topology
+from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_operator.plan import files
 from agentworld_operator.plan.files import documents_config_map

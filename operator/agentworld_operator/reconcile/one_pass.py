@@ -13,8 +13,8 @@ from agentworld_core.manifests.fields import read
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.messages import Directory
-from agentworld_core.planning.cluster import NodePlan, Topology
 from agentworld_core.planning.node_config import Renewal
+from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_operator.plan import files
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.context import Context, Snapshot

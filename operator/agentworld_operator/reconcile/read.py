@@ -16,7 +16,7 @@ from agentworld_core.errors import AgentWorldError, InvalidSignature
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World, parse_manifest
 from agentworld_core.messages import Directory, Equivocation, Genesis
-from agentworld_core.planning.cluster import WORLD_LABEL, why_not_named
+from agentworld_core.planning.topology import WORLD_LABEL, why_not_named
 from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILDREN, KubernetesApi

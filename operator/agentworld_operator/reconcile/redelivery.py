@@ -21,7 +21,7 @@ from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
 from agentworld_core.alerts.redelivery import RedeliveryRecord, next_run_ms
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ordering.lease import LeaseWrite, lease_spec, record_of
-from agentworld_core.planning.cluster import NodePlan
+from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import sign
 from agentworld_operator.errors import Conflict
 from agentworld_operator.plan.alert_status import known_record

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import listing
 from agentworld_core.membership.directory import find_member, is_quorum
-from agentworld_core.planning.cluster import NodePlan
-from agentworld_core.planning.roll import RollNode, RollStep, hold_of, next_step, wait_for_others
+from agentworld_core.planning.rollout import RollNode, RollStep, hold_of, next_step, wait_for_others
+from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_state import IN_PLACE, claim_of, is_rolling, is_seen, pod_facts, replaces_in_place

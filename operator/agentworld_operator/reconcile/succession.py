@@ -21,7 +21,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.resources import World
 from agentworld_core.membership.directory import missing_voters
 from agentworld_core.messages import Directory, Genesis
-from agentworld_core.planning.cluster import VALIDATOR_LABEL
+from agentworld_core.planning.topology import VALIDATOR_LABEL
 from agentworld_operator.plan.files import DIRECTORY_FILE, read_genesis
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.home import key_id_in

@@ -19,7 +19,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import check_threshold, find_member
 from agentworld_core.ordering.lease import WriterTransfer
-from agentworld_core.planning.cluster import TRANSFER_TO
+from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_operator.plan.facts import WorldFacts, writer_of
 from agentworld_operator.reconcile.events import NORMAL, WARNING, tell
 from agentworld_operator.reconcile.one_pass import Pass

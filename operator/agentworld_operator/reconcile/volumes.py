@@ -10,7 +10,7 @@ from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.health import STALLED_MS
 from agentworld_core.dataclass import dataclass
-from agentworld_core.planning.cluster import VALIDATOR_LABEL, NodePlan
+from agentworld_core.planning.topology import VALIDATOR_LABEL, NodePlan
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.pod_state import claim_of, stranded_since_ms
 from agentworld_operator.plan.pods import volume_claim

@@ -20,8 +20,8 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import find_member
-from agentworld_core.planning.cluster import IMPLIED_LABEL, plan_world
 from agentworld_core.planning.membership import why_it_stalls
+from agentworld_core.planning.topology import IMPLIED_LABEL, plan_world
 from agentworld_operator.plan.facts import WorldFacts, head_height, writer_of
 from agentworld_operator.plan.pod_state import FULL_QUOTA, RESTART_MS, PodFacts, is_restarting, pod_facts, refusal_of
 from agentworld_operator.plan.services import peer_address, pending_load_balancers, with_addresses, without_address

@@ -11,7 +11,7 @@ from typing import Any
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import API_VERSION, Metadata
-from agentworld_core.planning.cluster import VALIDATOR_LABEL, WORLD_LABEL
+from agentworld_core.planning.topology import VALIDATOR_LABEL, WORLD_LABEL
 
 Object = dict[str, Any]
 

@@ -23,7 +23,7 @@ from agentworld_core.ledger.block import block_hash_of, execute
 from agentworld_core.messages import PRECOMMIT, PREVOTE, ActionEnvelope, BlockBundle, Round
 from agentworld_core.signing import sign
 from agentworld_core.world.modules.apply import split_artifact
-from agentworld_core.world.modules.records import read_manifest
+from agentworld_core.world.modules.state_records import read_manifest
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.gc import collect
 from agentworld_node.storage.errors import StorageFailed, StorageFull

@@ -17,8 +17,8 @@ import pytest
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
+from agentworld_core.blob_protocol import QUESTION_BYTES, Contents, GetContents
 from agentworld_core.codec import decode, encode
-from agentworld_core.content import QUESTION_BYTES, Contents, GetContents
 from agentworld_core.ledger.block import load_manifest
 from agentworld_core.messages import BlockBundle
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork

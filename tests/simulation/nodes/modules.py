@@ -14,8 +14,8 @@ import cbor2
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.apply import split_artifact
-from agentworld_core.world.modules.records import read_manifest
 from agentworld_core.world.modules.sandbox import CallFailed
+from agentworld_core.world.modules.state_records import read_manifest
 from tests.simulation.nodes.clients import Client
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, FakeSandbox, manifest
 

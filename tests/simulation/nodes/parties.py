@@ -34,8 +34,8 @@ from agentworld_core.membership.directory import (
 from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft
 from agentworld_core.membership.parties import parties, party_of, seats, without
 from agentworld_core.messages import Directory, Revocation, Revocations
-from agentworld_core.planning.cluster import NodePlan
 from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.node import Node
 from agentworld_node.status import StatusReporter

@@ -9,8 +9,8 @@ from typing import ClassVar
 
 import pytest
 
+from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import decode, encode
-from agentworld_core.content import Contents
 from agentworld_core.messages import Blocks
 from agentworld_node.network.port import RequestHandler
 from agentworld_node.node import Node

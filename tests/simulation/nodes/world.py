@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.offers import ProposalOffer
+from agentworld_core.consensus.compact_proposals import ProposalOffer
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.messages import BlockBundle, ProposalBody, Receipt

@@ -4,7 +4,7 @@ import dataclasses
 
 from agentworld.chain import MemoryChain
 from agentworld_core.ledger.solo import solo_genesis
-from agentworld_core.planning.cluster import NEW_WORLD
+from agentworld_core.planning.topology import NEW_WORLD
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
 from tests.unit.core.membership.worlds import signer
 from tests.unit.core.world.agents import WORLD, action, register

@@ -18,8 +18,8 @@ from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import Done, RefusedChange
-from agentworld_core.planning.cluster import plan_world
 from agentworld_core.planning.membership import RevocationPlan, UpkeepPlan
+from agentworld_core.planning.topology import plan_world
 from tests.unit.core.manifests.samples import validator, world
 from tests.unit.core.membership.worlds import signer, statement, successor
 from tests.unit.core.planning.test_membership import GOVERNANCE, NAMES, directory

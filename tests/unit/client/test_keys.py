@@ -21,7 +21,7 @@ from agentworld_client.agent_keys import kept
 from agentworld_client.keys import generate, load, save
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_core.ledger.first_state import state_of
+from agentworld_core.ledger.fork_state import state_of
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.messages import pieces_of
 from agentworld_core.signing import Ed25519Signer

@@ -6,8 +6,7 @@ import random
 
 import pytest
 
-from agentworld_core.codec import encode
-from agentworld_core.content import (
+from agentworld_core.blob_protocol import (
     ANSWER_BYTES,
     DATA_BYTES,
     MAX_IDS,
@@ -19,6 +18,7 @@ from agentworld_core.content import (
     check_contents,
     contents_of,
 )
+from agentworld_core.codec import encode
 from agentworld_core.errors import HashMismatch, MalformedEncoding, NotFound
 from agentworld_core.hashing import content_id
 

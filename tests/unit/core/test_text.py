@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.text import decode_text, parse_json, parse_json_stream
+from agentworld_core.text_input import decode_text, parse_json, parse_json_stream
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(),

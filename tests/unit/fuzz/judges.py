@@ -8,7 +8,7 @@ from typing import Any
 from agentworld_client.json_format import document
 from agentworld_core.consensus.certificates import check_certificate, verify_proposal, verify_vote
 from agentworld_core.consensus.equivocation import check_equivocation
-from agentworld_core.ledger.first_state import FirstState, taken_over
+from agentworld_core.ledger.fork_state import FirstState, taken_over
 from agentworld_core.ledger.genesis import chain_from_genesis, check_head
 from agentworld_core.ledger.validate import check_block
 from agentworld_core.membership.directory import check_first_directory, check_next_directory

@@ -9,9 +9,9 @@ from typing import Any, Protocol
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.documents import read_json
 from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifest
 from agentworld_core.world.modules.output import Trigger, make_input, parse_output, split_answers
+from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
 from agentworld_core.world.state import RULES
 from agentworld_sandbox import WasmSandbox, dialect

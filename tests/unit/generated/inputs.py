@@ -13,7 +13,7 @@ from agentworld_core.codec import encode, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id, digest
 from agentworld_core.signing import Ed25519Signer, sign
-from agentworld_core.world.modules import records
+from agentworld_core.world.modules import state_records as records
 from agentworld_core.world.state import MAILBOX_LIMIT, ROWS, AgentRecord
 from agentworld_core.world.tree import Tree
 from tests.unit.generated.echo_module import ACTION_ID, build_request, compile_echo

@@ -27,8 +27,8 @@ from agentworld_core.messages import BlockBundle, Receipt
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.kernel import StepInput, replay_events, step
 from agentworld_core.world.modules.capacity import RECORD_OVERHEAD, state_limit, state_size
-from agentworld_core.world.modules.records import ArtifactTotal
 from agentworld_core.world.modules.sandbox import CallResult, ModuleCall
+from agentworld_core.world.modules.state_records import ArtifactTotal
 from agentworld_core.world.state import BOUNDED_STATE, AgentRecord, LeftRecord, NonceWindow, read_meta, read_rules
 from agentworld_core.world.tree import Tree
 from tests.effort import few_of, seeds

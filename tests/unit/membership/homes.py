@@ -16,8 +16,8 @@ from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member, key_entry
 from agentworld_core.membership.rotation import KeyRing, RotationProgress
 from agentworld_core.messages import Directory, KeyEntry, Revocation
-from agentworld_core.planning.cluster import NodePlan, Topology
 from agentworld_core.planning.membership import keys_in_use
+from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.local.fakes import Chain, FakeClient, OneMachine, declared

@@ -11,10 +11,10 @@ from agentworld_client.status import MemberSeen
 from agentworld_control.party import card_of
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.cards import Card
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
 from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft
 from agentworld_core.membership.parties import majority, without
+from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.genesis import shared_genesis
 from agentworld_core.signing import unsigned

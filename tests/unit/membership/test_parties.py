@@ -19,13 +19,13 @@ from agentworld_control.backend import Signed
 from agentworld_control.party import invitation_to
 from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.cards import CARD, INVITATION
 from agentworld_core.membership.directory import DirectoryChanges, find_member, key_entry, next_directory, with_keys
 from agentworld_core.membership.drafts import WAITS_MS
 from agentworld_core.membership.parties import address_of, governance_keys, labelled, without
+from agentworld_core.membership.party_cards import CARD, INVITATION
 from agentworld_core.messages import Member, Revocation
 from agentworld_core.planning.genesis import check_shared, shared_genesis
-from agentworld_core.planning.roll import PARTY_TURN_MS, wait_for_others
+from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_others
 from agentworld_core.signing import add_signature
 from agentworld_node.cli import signing
 from agentworld_node.cli.app import app

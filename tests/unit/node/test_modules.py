@@ -19,8 +19,8 @@ from agentworld_core.messages import Blocks, Round
 from agentworld_core.world.modules import execution
 from agentworld_core.world.modules.apply import read_artifact, split_artifact
 from agentworld_core.world.modules.execution import warm_up
-from agentworld_core.world.modules.records import ModuleStateRecord, read_manifest
 from agentworld_core.world.modules.sandbox import SandboxFault, SandboxMissing
+from agentworld_core.world.modules.state_records import ModuleStateRecord, read_manifest
 from agentworld_core.world.state import StateDraft, read_meta
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.client.scripted import scripted

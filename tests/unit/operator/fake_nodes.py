@@ -27,7 +27,7 @@ from agentworld_core.membership.directory import check_next_directory, directory
 from agentworld_core.membership.revocation import check_revocation, set_hash
 from agentworld_core.messages import Directory, Equivocation, Genesis, Revocation, Revocations
 from agentworld_core.ordering.lease import Writer, WriterTransfer, check_term, check_transfer
-from agentworld_core.planning.cluster import WORLD_LABEL
+from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.state import RULES
 from agentworld_operator.fence import check_fence

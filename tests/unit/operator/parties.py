@@ -11,10 +11,10 @@ from agentworld_client.errors import GatewayUnreachable
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_core.membership.cards import Card, read_card
 from agentworld_core.membership.directory import DirectoryChanges, is_quorum, key_entry, next_directory
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.membership.parties import labelled
+from agentworld_core.membership.party_cards import Card, read_card
 from agentworld_core.messages import Directory, Genesis, Member, Revocation
 from agentworld_core.planning.genesis import shared_genesis
 from agentworld_core.signing import Ed25519Signer, unsigned

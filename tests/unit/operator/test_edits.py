@@ -9,8 +9,8 @@ import pytest
 from agentworld_core.manifests.fields import InvalidManifest, fields_of
 from agentworld_core.manifests.resources import MembershipKey, Validator, World, parse_manifest
 from agentworld_core.manifests.world_spec import WorldSpec
-from agentworld_core.planning.changes import check_change, not_effective, without_effect
-from agentworld_core.planning.cluster import NEW_WORLD, Topology, plan_world
+from agentworld_core.planning.immutable_fields import check_change, not_effective, without_effect
+from agentworld_core.planning.topology import NEW_WORLD, Topology, plan_world
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.facts import implied_manifest

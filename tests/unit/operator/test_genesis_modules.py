@@ -10,7 +10,7 @@ import pytest
 from agentworld.world import World
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.first_state import first_state, state_of
+from agentworld_core.ledger.fork_state import first_state, state_of
 from agentworld_core.messages import genesis_module
 from tests.unit.operator.harness import Harness
 

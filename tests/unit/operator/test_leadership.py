@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_core.planning.cluster import TRANSFER_TO
+from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_operator.controller import Controller, WorldKey
 from agentworld_operator.errors import KubernetesError, NotLeading
 from agentworld_operator.leadership import LEASE, TIMINGS, Leadership

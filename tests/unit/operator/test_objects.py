@@ -9,9 +9,9 @@ from kubernetes_validate import validate
 
 from agentworld_client.util.clock import parse_time
 from agentworld_core.membership.directory import key_entry
-from agentworld_core.planning.cluster import Topology, plan_world
 from agentworld_core.planning.genesis import build_genesis
-from agentworld_core.planning.roll import RESTARTED_AT
+from agentworld_core.planning.rollout import RESTARTED_AT
+from agentworld_core.planning.topology import Topology, plan_world
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.canary import canary_pod

@@ -12,7 +12,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, find_member
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import address_of, labelled, without
-from agentworld_core.planning.roll import PARTY_TURN_MS
+from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
 from agentworld_operator.reconcile.world import has_news

@@ -7,7 +7,7 @@ import pytest
 
 from agentworld_client.util.clock import timestamp
 from agentworld_core.ids import peer_id_of
-from agentworld_core.planning.roll import RESTARTED_AT
+from agentworld_core.planning.rollout import RESTARTED_AT
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.reconcile.world import reconcile_world
 from agentworld_operator.resources.objects import TEMPLATE_HASH

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agentworld_core.planning.roll import Turns
+from agentworld_core.planning.rollout import Turns
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_roll import cordon, upgrade
 

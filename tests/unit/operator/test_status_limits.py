@@ -8,7 +8,7 @@ from agentworld_client.status import AlertsState, LastAlert, NodeStatus
 from agentworld_control.membership import MembershipPass
 from agentworld_core.codec import encode
 from agentworld_core.messages import Equivocation, Proposal, Revocation
-from agentworld_core.planning.cluster import plan_world
+from agentworld_core.planning.topology import plan_world
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.status import world_status
 from agentworld_operator.resources.objects import to_base64

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_client.util.clock import timestamp
-from agentworld_core.planning.cluster import TRANSFER_TO
+from agentworld_core.planning.topology import TRANSFER_TO
 from tests.unit.operator.harness import Harness, running
 
 LEASE = "aurora-sequencer"

@@ -9,8 +9,8 @@ from typing import Any
 
 from agentworld.testing import _world
 from agentworld_core.codec import decode_value, encode_value
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import CallFailed
+from agentworld_core.world.modules.state_reader import Reader
 from agentworld_sandbox import scripts
 
 _NUMBERS = ("a", "b", "n", "x", "len(items)", "len(names)", "sum(items)", "action.time_ms")

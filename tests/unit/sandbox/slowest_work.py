@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, Rule, glob_fuel
 from agentworld_core.world.modules.patterns import glob_matches
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import MAX_MEMORY_BYTES, READ_FUEL, CallLimits
+from agentworld_core.world.modules.state_reader import Reader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_sandbox import WasmSandbox

@@ -12,8 +12,8 @@ from agentworld.values import reading
 from agentworld.world import World
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import CallFailed
+from agentworld_core.world.modules.state_reader import Reader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_sandbox import scripts

@@ -9,7 +9,7 @@ from collections import Counter
 import pytest
 
 from agentworld.world import World
-from agentworld_core.world.modules.in_a_row import CallsInARow
+from agentworld_core.world.modules.speculation import CallsInARow
 from agentworld_core.world.state import StateDraft
 from agentworld_sandbox import WasmSandbox
 from tests.prerequisites import needs_native

@@ -17,8 +17,8 @@ import pytest
 from agentworld_core import native
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import READ_FUEL, CallFailed, CallResult, ModuleCall, SandboxFault
+from agentworld_core.world.modules.state_reader import Reader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 from agentworld_sandbox import WasmSandbox, invocation

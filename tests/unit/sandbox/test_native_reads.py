@@ -13,9 +13,9 @@ import pytest
 from agentworld_core import native
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.reading import READABLE, Reader
-from agentworld_core.world.modules.records import RowRecord
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, EarlyAnswer, ModuleCall
+from agentworld_core.world.modules.state_reader import READABLE, Reader
+from agentworld_core.world.modules.state_records import RowRecord
 from agentworld_core.world.state import Meta, NearRecord, StateDraft
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 from agentworld_sandbox import WasmSandbox

@@ -23,8 +23,8 @@ from agentworld_client.description import example
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.description import take_payload
+from agentworld_core.world.modules.rule_schema import Signatures
 from agentworld_core.world.modules.sandbox import DESCRIPTION, check_exports, custom_section
-from agentworld_core.world.modules.signatures import Signatures
 from agentworld_core.world.payloads import refusal
 from agentworld_sandbox.scripts import build_script
 

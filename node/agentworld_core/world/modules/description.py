@@ -9,8 +9,8 @@ from typing import Any
 from agentworld_core.codec import Value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.documents import kind_matches, read_json, take_pattern
 from agentworld_core.world.modules.manifest import ACTION_STAGES, ModuleManifest, parse_manifest
+from agentworld_core.world.modules.parsing import kind_matches, read_json, take_pattern
 from agentworld_core.world.modules.sandbox import DESCRIPTION, check_structure, custom_section
 from agentworld_core.world.payloads import TYPES, fits, meaning
 

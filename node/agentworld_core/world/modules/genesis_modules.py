@@ -29,15 +29,15 @@ from agentworld_core.world.modules.apply import (
     take,
     use_code,
 )
-from agentworld_core.world.modules.changes import CAPS_DENIED, VERSION_CONFLICT, Shadow, parse_changes
+from agentworld_core.world.modules.change_sets import CAPS_DENIED, VERSION_CONFLICT, Shadow, parse_changes
 from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifest
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, check_exports
+from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
     ManifestRecord,
     RegistryRecord,
 )
-from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, check_exports
 from agentworld_core.world.state import RULES, RulesRecord, StateDraft
 from agentworld_core.world.tree import Tree
 

@@ -34,8 +34,15 @@ from agentworld_core.world.modules.apply import (
     remove_artifact,
     take,
 )
-from agentworld_core.world.modules.changes import FAILED, ChangeSet, Shadow, Withdrawal, administrators, parse_changes
-from agentworld_core.world.modules.documents import (
+from agentworld_core.world.modules.change_sets import (
+    FAILED,
+    ChangeSet,
+    Shadow,
+    Withdrawal,
+    administrators,
+    parse_changes,
+)
+from agentworld_core.world.modules.parsing import (
     check_size,
     take_choice,
     take_export,
@@ -47,7 +54,8 @@ from agentworld_core.world.modules.documents import (
     take_pattern,
     take_text,
 )
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
+from agentworld_core.world.modules.state_records import (
     APPROVED,
     MAX_RESOURCE_KIND,
     OPEN_STATES,
@@ -68,7 +76,6 @@ from agentworld_core.world.modules.records import (
     parse_receipt,
     receipt_id,
 )
-from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
 from agentworld_core.world.state import ADMINISTRATORS, APPROVALS_COUNT, AgentRecord, StateDraft
 from agentworld_core.world.tree import MAX_VALUE_BYTES, Tree
 

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
-from agentworld_core.world.modules.documents import take_list, take_map, take_text
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.output import MAX_NOTES, ModuleFailed
+from agentworld_core.world.modules.parsing import take_list, take_map, take_text
 
 RULE_ENTRY = "reduce_rule"
 MAX_ISOLATED_RULES = 1024

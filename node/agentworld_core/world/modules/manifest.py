@@ -14,7 +14,7 @@ from agentworld_core.codec import Value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.messages import MAX_MANIFEST_BYTES
-from agentworld_core.world.modules.documents import (
+from agentworld_core.world.modules.parsing import (
     take_choice,
     take_export,
     take_hash,

@@ -10,7 +10,7 @@ import pytest
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.certificates import verify_offer
-from agentworld_core.consensus.offers import (
+from agentworld_core.consensus.compact_proposals import (
     FETCHES_PER_PEER,
     KEPT_PER_PROPOSER,
     PART_BYTES,

@@ -6,7 +6,7 @@ from typing import Any
 
 from agentworld_core.ledger.block import Execution
 from agentworld_core.world.modules.apply import split_artifact
-from agentworld_core.world.modules.records import read_manifest
+from agentworld_core.world.modules.state_records import read_manifest
 from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.core.world.agents import action, register

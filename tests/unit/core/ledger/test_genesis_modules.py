@@ -22,14 +22,14 @@ from agentworld_core.ledger.genesis import (
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, Genesis, GenesisModule, genesis_module
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.apply import read_artifact
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.sandbox import SandboxMissing
+from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
     ModuleStateRecord,
     RegistryRecord,
     read_manifest,
 )
-from agentworld_core.world.modules.sandbox import SandboxMissing
 from agentworld_core.world.state import StateDraft
 from tests.unit.core.ledger.chains import VOTERS, Chain, check_bundle, make_genesis
 from tests.unit.core.ledger.module_chain import all_ok, count, move

@@ -13,8 +13,8 @@ from agentworld_core.ledger.chain import MAX_SEGMENTS, governance_of, read_event
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot
 from agentworld_core.messages import RevokedKey, WorldEvent
 from agentworld_core.world.kernel import replay_events
-from agentworld_core.world.modules.records import ModuleStateRecord
 from agentworld_core.world.modules.sandbox import SandboxMissing
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from tests.unit.core.ledger.chains import Chain, check_bundle, make_genesis
 from tests.unit.core.ledger.module_chain import a_sandbox, module_chain, move
 from tests.unit.core.membership.worlds import signer

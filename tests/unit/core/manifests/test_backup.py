@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.manifests.fields import InvalidManifest
-from agentworld_core.planning.changes import not_effective
+from agentworld_core.planning.immutable_fields import not_effective
 from tests.unit.core.manifests.samples import world
 
 KEY = "age10g6z3qwlzqjxke7fvgycce0jxhsxgecyn98fjdk7yusc7vgm6vasuk822a"

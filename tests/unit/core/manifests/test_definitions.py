@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.definitions import beyond_definition
+from agentworld_core.manifests.crd_rules import beyond_definition
 from agentworld_core.manifests.resources import World, parse_manifest
 from tests.chart.cases import CASES, LARGEST, Case, sinks, validator, world
 

@@ -8,7 +8,7 @@ import pytest
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.pod_template import ImageSpec
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_core.planning.changes import not_effective
+from agentworld_core.planning.immutable_fields import not_effective
 from tests.unit.core.manifests.samples import key, manifest, validator, world
 
 ROOT = Path(__file__).parents[4]

@@ -8,8 +8,8 @@ import pytest
 
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.messages import Parameters
-from agentworld_core.planning.changes import check_change, without_effect
-from agentworld_core.planning.cluster import world_parameters
+from agentworld_core.planning.immutable_fields import check_change, without_effect
+from agentworld_core.planning.topology import world_parameters
 from tests.chart.cases import CASES, Case, key, validator, world
 
 

@@ -8,7 +8,7 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import ValidatorTemplate
 from agentworld_core.manifests.resources import MembershipKey, Validator
 from agentworld_core.ordering.rate import RateLimit
-from agentworld_core.planning.cluster import (
+from agentworld_core.planning.topology import (
     IMPLIED_LABEL,
     is_surplus,
     live_settings,

@@ -7,8 +7,8 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import check_first_directory, check_threshold, key_entry
 from agentworld_core.messages import Genesis, KeyEntry
-from agentworld_core.planning.cluster import Topology, plan_world
 from agentworld_core.planning.genesis import build_genesis, sign_genesis
+from agentworld_core.planning.topology import Topology, plan_world
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.core.manifests.samples import validator, world
 

@@ -9,12 +9,10 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.first_state import state_of
+from agentworld_core.ledger.fork_state import state_of
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import genesis_module, pieces_of
-from agentworld_core.planning.changes import fixed_modules
-from agentworld_core.planning.cluster import plan_world
 from agentworld_core.planning.genesis import (
     Resolved,
     Source,
@@ -23,6 +21,8 @@ from agentworld_core.planning.genesis import (
     names_blobs,
     resolve_modules,
 )
+from agentworld_core.planning.immutable_fields import fixed_modules
+from agentworld_core.planning.topology import plan_world
 from agentworld_core.world.state import RULES
 from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world
 from tests.unit.core.manifests.samples import world

@@ -19,7 +19,6 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.membership.rotation import Done, NodeReport, RefusedChange, RotationProgress, Wait
 from agentworld_core.messages import MAX_REVOKED, Directory, RevokedKey
-from agentworld_core.planning.cluster import Topology, plan_world
 from agentworld_core.planning.membership import (
     FORCE_REMOVE,
     FORCE_REVOKE,
@@ -36,6 +35,7 @@ from agentworld_core.planning.membership import (
     plan_revocations,
     wanted_generation,
 )
+from agentworld_core.planning.topology import Topology, plan_world
 from agentworld_core.world.state import RULES
 from tests.unit.core.membership.worlds import first_directory, member, signer, statement, successor, with_member
 

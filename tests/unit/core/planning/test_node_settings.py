@@ -13,8 +13,8 @@ import pytest
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import Check, InvalidManifest, fields_of
 from agentworld_core.manifests.world_spec import WorldSpec
-from agentworld_core.planning.cluster import live_settings, plan_world
 from agentworld_core.planning.node_config import NodeConfig, NodeSettings
+from agentworld_core.planning.topology import live_settings, plan_world
 from tests.unit.core.manifests.samples import world
 
 SECTIONS = [name for name in fields_of(NodeSettings) if name in fields_of(WorldSpec)]

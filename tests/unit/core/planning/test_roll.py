@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.manifests.world_spec import UpdateStrategySpec, WindowSpec
-from agentworld_core.planning.roll import TURNS, RollNode, RollStep, Turns, next_step
+from agentworld_core.planning.rollout import TURNS, RollNode, RollStep, Turns, next_step
 
 HOUR = 3_600_000
 DAY = 24 * HOUR

@@ -15,7 +15,7 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_client.keys import save
 from agentworld_client.submit import Agent
 from agentworld_core.errors import HashMismatch, NotFound
-from agentworld_core.world.modules.records import params_hash_of
+from agentworld_core.world.modules.state_records import params_hash_of
 from agentworld_node.cli import effects, governance
 from agentworld_node.cli.app import FAILED
 from agentworld_node.node import Node

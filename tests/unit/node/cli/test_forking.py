@@ -11,7 +11,7 @@ from typer.testing import CliRunner, Result
 
 from agentworld.world import World
 from agentworld_core.codec import decode
-from agentworld_core.ledger.first_state import FirstState
+from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.messages import GENESIS_LIMIT
 from agentworld_node.cli import forking
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app

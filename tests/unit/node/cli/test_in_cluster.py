@@ -19,7 +19,7 @@ from agentworld_client.util.clock import lease_time
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import without
-from agentworld_core.planning.cluster import TRANSFER_TO
+from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_node.cli import attendance, in_cluster
 from agentworld_node.cli.app import FAILED, NO_ANSWER
 from tests.unit.node.cli.test_start import ROOT, python

@@ -18,9 +18,9 @@ from typer.testing import CliRunner, Result
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership import cards
-from agentworld_core.membership.cards import Invitation, read_card, read_invitation
+from agentworld_core.membership import party_cards as cards
 from agentworld_core.membership.drafts import Draft, bare, read_draft
+from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.signing import given_card
 from agentworld_node.local import founding

@@ -15,10 +15,10 @@ from typer.testing import CliRunner
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.cards import Invitation
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import without
+from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Directory, Revocation
 from agentworld_node.cli import parties
 from agentworld_node.cli.app import app

@@ -46,7 +46,7 @@ def test_what_is_asked_for_first_imports_nothing_heavy(words: tuple[str, ...]) -
 @pytest.mark.slow
 def test_the_client_does_without_what_only_nodes_and_worlds_need() -> None:
     result = python("-c", "import agentworld_node.cli.agents, sys; print(*sys.modules)")
-    assert not {"yaml", "agentworld_core.planning.cluster", "wasmtime", "libp2p"} & set(result.stdout.split())
+    assert not {"yaml", "agentworld_core.planning.topology", "wasmtime", "libp2p"} & set(result.stdout.split())
 
 
 def test_a_short_command_imports_only_what_it_uses(tmp_path: Path) -> None:

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_core.blob_protocol import Contents, GetContents, Pieces, contents_of
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.offers import LARGE_BYTES, OFFER_BYTES, PART_BYTES, ProposalOffer
-from agentworld_core.content import Contents, GetContents, Pieces, contents_of
+from agentworld_core.consensus.compact_proposals import LARGE_BYTES, OFFER_BYTES, PART_BYTES, ProposalOffer
 from agentworld_core.errors import HashMismatch, NotAvailable
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import topic

@@ -11,8 +11,8 @@ import pytest
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core import peer_scores
+from agentworld_core.blob_protocol import DATA_BYTES, MAX_IDS, PIECE_BYTES, Contents, GetContents, Pieces
 from agentworld_core.codec import decode, encode
-from agentworld_core.content import DATA_BYTES, MAX_IDS, PIECE_BYTES, Contents, GetContents, Pieces
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import Genesis

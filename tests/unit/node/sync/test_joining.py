@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import encode
-from agentworld_core.content import Contents
 from agentworld_core.errors import Busy
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import load_manifest

@@ -16,14 +16,14 @@ from agentworld_core.signing import sign
 from agentworld_core.world.kernel import StepInput, StepResult, step
 from agentworld_core.world.modules.apply import split_artifact
 from agentworld_core.world.modules.governance import Governance
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.sandbox import CallFailed, CallResult, InvalidModule, ModuleCall
+from agentworld_core.world.modules.state_records import (
     EffectRecord,
     ProposalCount,
     ProposalRecord,
     make_receipt,
     read_manifest,
 )
-from agentworld_core.world.modules.sandbox import CallFailed, CallResult, InvalidModule, ModuleCall
 from agentworld_core.world.state import StateDraft
 from tests.unit.core.world.agents import WORLD, action, empty_world, register, signer
 

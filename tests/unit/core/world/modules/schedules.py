@@ -11,8 +11,8 @@ from agentworld_core.codec import encode, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope, EventSegment, ReceiptList
 from agentworld_core.world.kernel import StepResult, replay_events
-from agentworld_core.world.modules.records import ProposalCount, read_manifest
 from agentworld_core.world.modules.sandbox import FAILURE_CODES, CallFailed
+from agentworld_core.world.modules.state_records import ProposalCount, read_manifest
 from agentworld_core.world.state import ROWS
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, a_receipt, manifest

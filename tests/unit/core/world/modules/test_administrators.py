@@ -7,14 +7,14 @@ import dataclasses
 import pytest
 
 from agentworld_core.ledger.chain import governance_of
-from agentworld_core.ledger.first_state import state_of
+from agentworld_core.ledger.fork_state import state_of
 from agentworld_core.ledger.genesis import inherited_state
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.membership.parties import labelled
 from agentworld_core.messages import Genesis
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import governance
-from agentworld_core.world.modules.records import ManifestRecord, read_manifest
+from agentworld_core.world.modules.state_records import ManifestRecord, read_manifest
 from agentworld_core.world.state import RULES, StateDraft
 from tests.unit.core.ledger.test_first_state import PARAMETERS, another, do
 from tests.unit.core.world.agents import signer

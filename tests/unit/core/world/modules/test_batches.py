@@ -20,8 +20,8 @@ from agentworld_core.world.modules import execution as batches
 from agentworld_core.world.modules.execution import Window
 from agentworld_core.world.modules.manifest import ModuleLimits, parse_manifest
 from agentworld_core.world.modules.output import Trigger, split_answers
-from agentworld_core.world.modules.records import ModuleStateRecord
 from agentworld_core.world.modules.sandbox import CallFailed, ModuleCall
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import RULES
 from tests.effort import few_of
 from tests.unit.core.world.modules.crowds import digest_of

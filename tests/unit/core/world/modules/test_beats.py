@@ -9,7 +9,7 @@ import pytest
 from agentworld_core.errors import StateMismatch
 from agentworld_core.messages import WorldEvent
 from agentworld_core.world.kernel import StepResult, replay_events
-from agentworld_core.world.modules.records import ModuleStateRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import BeatRecord
 from tests.unit.core.world.modules.governed import GovernedWorld, kinds
 

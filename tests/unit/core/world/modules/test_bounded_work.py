@@ -15,11 +15,11 @@ from agentworld_core.ledger.deadline import Clock, Deadline, DeadlineExceeded, T
 from agentworld_core.world.kernel import step
 from agentworld_core.world.modules import execution
 from agentworld_core.world.modules.apply import ModuleTable, open_table
-from agentworld_core.world.modules.documents import kind_matches
 from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
+from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import glob_matches
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import EarlyAnswer, ModuleCall
+from agentworld_core.world.modules.state_reader import Reader
 from agentworld_core.world.state import ObjectRecord
 from tests.unit.core.world.agents import WORLD, check_admission
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, encoded

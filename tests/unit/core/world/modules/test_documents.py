@@ -13,12 +13,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules import changes
-from agentworld_core.world.modules.changes import parse_changes
-from agentworld_core.world.modules.documents import Operation, apply_patch, kind_matches, read_json
+from agentworld_core.world.modules import change_sets as changes
+from agentworld_core.world.modules.change_sets import parse_changes
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.modules.manifest import ModuleLimits, glob_matches, parse_filter, parse_manifest
 from agentworld_core.world.modules.output import CALL_CODES
+from agentworld_core.world.modules.parsing import Operation, apply_patch, kind_matches, read_json
 from tests.unit.core.world.modules.governed import LIMITS, manifest
 
 HASH = "ab" * 32

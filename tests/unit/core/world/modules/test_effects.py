@@ -11,7 +11,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.signing import sign
 from agentworld_core.world.kernel import replay_events
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.state_records import (
     MAX_RESULT_BYTES,
     EffectCount,
     EffectReceipt,

@@ -13,7 +13,8 @@ from agentworld_core.world.modules import apply as artifacts
 from agentworld_core.world.modules import governance
 from agentworld_core.world.modules.apply import MAX_PIECE_BYTES, read_artifact, split_artifact
 from agentworld_core.world.modules.governance import Governance
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.sandbox import SandboxMissing
+from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
     ArtifactTotal,
@@ -21,7 +22,6 @@ from agentworld_core.world.modules.records import (
     RegistryRecord,
     read_manifest,
 )
-from agentworld_core.world.modules.sandbox import SandboxMissing
 from agentworld_core.world.state import RULES, StateDraft
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, kinds, manifest, payload_of

@@ -13,7 +13,7 @@ from agentworld_core.messages import EventSegment
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS, GOVERNANCE_KINDS, Governance
 from agentworld_core.world.modules.output import CALL_CODES
-from agentworld_core.world.modules.records import EffectRecord, make_receipt, read_manifest, sign_receipt
+from agentworld_core.world.modules.state_records import EffectRecord, make_receipt, read_manifest, sign_receipt
 from tests.unit.core.world.agents import WORLD, signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, manifest
 
@@ -192,7 +192,7 @@ def test_an_agent_cannot_be_given_more_than_can_be_counted():
 
 
 def test_more_modules_than_a_world_may_run_are_kept_out(monkeypatch):
-    monkeypatch.setattr("agentworld_core.world.modules.changes.MAX_ACTIVE_MODULES", 1)
+    monkeypatch.setattr("agentworld_core.world.modules.change_sets.MAX_ACTIVE_MODULES", 1)
     world = GovernedWorld()
     artifact = world.install("one", lambda _given: {})
     two = {

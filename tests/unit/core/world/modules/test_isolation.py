@@ -6,8 +6,8 @@ import pytest
 
 from agentworld_core.world.modules.execution import STEP_CALLS, STEP_FUEL
 from agentworld_core.world.modules.isolation import ISOLATION_FUEL, MAX_ISOLATED_RULES, RULE_ENTRY
-from agentworld_core.world.modules.records import ModuleStateRecord
 from agentworld_core.world.modules.sandbox import CallFailed
+from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import ISOLATED_RULES, RULES
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld
 

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import execution
-from agentworld_core.world.modules.changes import LIMITS_EXCEEDED
+from agentworld_core.world.modules.change_sets import LIMITS_EXCEEDED
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld, manifest
 from tests.unit.core.world.modules.test_bounded_work import MANY_CALLS, create_world, silent
 from tests.unit.sandbox.wat import module

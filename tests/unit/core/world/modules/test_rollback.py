@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.world.kernel import replay_events
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ManifestRecord,
     ModuleStateRecord,

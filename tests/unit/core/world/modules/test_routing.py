@@ -14,8 +14,8 @@ from agentworld_core.world.kernel import StepInput, replay_events, step
 from agentworld_core.world.modules import execution
 from agentworld_core.world.modules import execution as loading
 from agentworld_core.world.modules.manifest import POST_ACTION
-from agentworld_core.world.modules.records import EffectCount, ModuleStateRecord, read_manifest
 from agentworld_core.world.modules.sandbox import SandboxFault, SandboxMissing
+from agentworld_core.world.modules.state_records import EffectCount, ModuleStateRecord, read_manifest
 from agentworld_core.world.state import AgentRecord
 from tests.unit.core.world.agents import WORLD, World, action, check_admission, register
 from tests.unit.core.world.modules.governed import AUTHOR, LIMITS, GovernedWorld, a_receipt, failing, kinds, payload_of

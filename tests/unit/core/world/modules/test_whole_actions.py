@@ -10,7 +10,7 @@ from agentworld_core.codec import encode, encode_value
 from agentworld_core.messages import ReceiptList
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.output import MAX_RESULT_BYTES
-from agentworld_core.world.modules.records import ModuleStateRecord, ResourceRecord
+from agentworld_core.world.modules.state_records import ModuleStateRecord, ResourceRecord
 from agentworld_core.world.state import FAILURES_REFUSE, RULES
 from tests.effort import few_of
 from tests.unit.core.world.modules.crowds import ACTORS, Crowd

@@ -12,7 +12,7 @@ from agentworld_core.codec import Value, encode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.ids import is_hash, is_id
-from agentworld_core.text import parse_json
+from agentworld_core.text_input import parse_json
 
 _KIND_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789._")
 _VERSION_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.+-")

@@ -14,7 +14,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.apply import MAX_EARLIER_ROWS, read_artifact
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit, limit_of
-from agentworld_core.world.modules.documents import (
+from agentworld_core.world.modules.instantiation import MAX_ELEMENT_BYTES, element_bytes
+from agentworld_core.world.modules.manifest import INTERFACE_VERSION, SYSTEM_LIMITS, ModuleManifest, parse_manifest
+from agentworld_core.world.modules.parsing import (
     RESERVED_KEY,
     Content,
     Operation,
@@ -28,9 +30,8 @@ from agentworld_core.world.modules.documents import (
     take_text,
     take_version,
 )
-from agentworld_core.world.modules.instantiation import MAX_ELEMENT_BYTES, element_bytes
-from agentworld_core.world.modules.manifest import INTERFACE_VERSION, SYSTEM_LIMITS, ModuleManifest, parse_manifest
-from agentworld_core.world.modules.records import (
+from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, reads_world
+from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
     CapabilityRecord,
@@ -41,7 +42,6 @@ from agentworld_core.world.modules.records import (
     manifest_hash,
     read_manifest,
 )
-from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, reads_world
 from agentworld_core.world.state import BOUNDED_STATE, METERED_WORK, ROWS, StateDraft
 from agentworld_core.world.tree import Tree
 

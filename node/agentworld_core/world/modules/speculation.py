@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from agentworld_core.world.modules.output import Trigger
-from agentworld_core.world.modules.reading import Reader
 from agentworld_core.world.modules.sandbox import EarlyAnswer
+from agentworld_core.world.modules.state_reader import Reader
 
 MOST = 128
 """How many calls are made in a row: so many outputs wait at most."""

@@ -26,7 +26,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.signing import Signer, sign
-from agentworld_core.world.modules.documents import check_size
+from agentworld_core.world.modules.parsing import check_size
 from agentworld_core.world.state import Record
 from agentworld_core.world.tree import Tree
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import cbor2
 
 from agentworld_core import native
-from agentworld_core.world.modules.records import ResourceRecord, RowCount, RowRecord
+from agentworld_core.world.modules.state_records import ResourceRecord, RowCount, RowRecord
 from agentworld_core.world.state import AgentRecord, NearRecord, ObjectRecord, Record, StateDraft
 
 READABLE: dict[str, type[Record]] = {

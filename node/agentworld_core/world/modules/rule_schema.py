@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.documents import read_json
+from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 _NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}

@@ -13,7 +13,7 @@ from agentworld_core.manifests.fields import Fixed, Unused, marked, parse_quanti
 from agentworld_core.manifests.resources import MembershipKey, Resource, Validator, World
 from agentworld_core.manifests.world_spec import GenesisSpec, WorldSpec
 from agentworld_core.messages import GenesisModule, Parameters, manifest_of, split_modules
-from agentworld_core.planning.cluster import EFFECTIVE_ROLES, GENESIS_FIELDS
+from agentworld_core.planning.topology import EFFECTIVE_ROLES, GENESIS_FIELDS
 
 _UP_TO_ALL = ("spec.consensus.faultModel", "spec.governance.threshold", "spec.governance.rules")
 """What no party of a shared world says for itself."""

@@ -19,7 +19,7 @@ from agentworld_core.ledger.block import StateChunk
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.messages import GENESIS_LIMIT, Genesis, split_modules
 from agentworld_core.signing import key_id_of
-from agentworld_core.world.modules.records import CapabilityRecord, EffectDue, EffectRecord
+from agentworld_core.world.modules.state_records import CapabilityRecord, EffectDue, EffectRecord
 from agentworld_core.world.state import AgentRecord, LeftRecord, StateDraft, WorldRecord, read_meta, remove_agent
 from agentworld_core.world.tree import Tree, tree_from_sorted
 
