@@ -12,7 +12,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 from agentworld_core.errors import AgentWorldError, Busy, TimedOut, TooLarge
-from agentworld_node.network.port import (
+from agentworld_node.network.handlers import Counters, Inbox, Reply, Server
+from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
     NumberOf,
@@ -20,7 +21,6 @@ from agentworld_node.network.port import (
     PeerUnavailable,
     RequestHandler,
 )
-from agentworld_node.network.serving import Counters, Inbox, Reply, Server
 
 
 class MemoryHub:

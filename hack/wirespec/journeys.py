@@ -15,12 +15,16 @@ from agentworld_core.ordering import origins
 from agentworld_core.world.modules.state_records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES
 from agentworld_node.api.limits import MAX_BODY_BYTES
-from agentworld_node.consensus import board, membership, omissions, validator
-from agentworld_node.consensus.reconciliation import CHECKPOINT_LIMIT
+from agentworld_node.consensus import omissions, validator
 from agentworld_node.gateway import gateway
 from agentworld_node.ledger.records import RECORD_LIMIT
-from agentworld_node.network.port import Limits
-from agentworld_node.sync import blocks, finding, signed_set
+from agentworld_node.membership import draft_exchange as board
+from agentworld_node.membership import service as membership
+from agentworld_node.membership.revocation_sync import CHECKPOINT_LIMIT
+from agentworld_node.network.interface import Limits
+from agentworld_node.sync import block_sync as blocks
+from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync import signed_set
 
 DHT, GOSSIP, HTTP = "Value of a lookup", "gossip", "HTTP"
 ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"

@@ -20,7 +20,7 @@ from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
 from agentworld_core.signing import signed_bytes
 from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
-from agentworld_node.network import port
+from agentworld_node.network import interface as port
 from agentworld_node.storage import errors as storage_errors
 from wirespec.journeys import GOSSIP, HTTP, JOURNEYS, NETWORK, REQUESTS, SIGNERS, WORDS
 from wirespec.samples import signer, worked_action

@@ -61,9 +61,9 @@ from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.modules.state_records import EffectRecord, make_receipt, params_hash_of
 from agentworld_core.world.state import RULES
 from agentworld_core.world.tree import StateProof, Tree, TreeInner, parse_node
-from agentworld_node.consensus.parts import GetPart, Part
+from agentworld_node.consensus.legacy_parts import GetPart, Part
 from agentworld_node.ledger.records import LogStart, StoredDirectory, StoredLock, StoredVote
-from agentworld_node.sync.joining import SnapshotOffer
+from agentworld_node.sync.state_sync import SnapshotOffer
 from wirespec.schema import FieldType, Message, all_messages
 
 WORLD = "aurora"

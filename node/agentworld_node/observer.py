@@ -40,13 +40,13 @@ from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.messages import GENESIS_LIMIT, Genesis
 from agentworld_core.planning.node_config import PEERS_FILE, NodeConfig, host_port
 from agentworld_node.api.server import REPORTER, http_server
-from agentworld_node.files import read_genesis
-from agentworld_node.ledger.data_folder import other_world
-from agentworld_node.network.port import Network, Peer, ProtocolUnavailable, RequestFailed, peer_at
+from agentworld_node.config_files import read_genesis
+from agentworld_node.ledger.data_dir import other_world
+from agentworld_node.network.interface import Network, Peer, ProtocolUnavailable, RequestFailed, peer_at
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.node import Node
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.content import Content
+from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.peer_requests import PeerAsker
 from agentworld_sandbox import WasmSandbox
 
 log = logging.getLogger(__name__)

@@ -21,7 +21,7 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.observer import Origin, observe
-from agentworld_node.storage.files import File, FileSystem
+from agentworld_node.storage.filesystem import File, FileSystem
 from tests.bench.report import ROOT, Result
 from tests.bench.validators import Validators
 from tests.bench.workloads import plain_actions

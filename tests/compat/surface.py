@@ -191,12 +191,12 @@ def _commands() -> Forms:
 
     from agentworld_node import cli
 
-    for module in pkgutil.iter_modules(cli.__path__):
-        importlib.import_module(f"agentworld_node.cli.{module.name}")
+    for module in pkgutil.walk_packages(cli.__path__, "agentworld_node.cli."):
+        importlib.import_module(module.name)
     from agentworld_node.cli import app
 
     yield from _flags("agentworld", typer.main.get_command(app.app))
-    if plugin := getattr(sys.modules.get("agentworld_node.cli.in_cluster"), "plugin", None):
+    if plugin := getattr(sys.modules.get("agentworld_node.cli.kubectl_commands"), "plugin", None):
         yield from _flags("kubectl agentworld", typer.main.get_command(plugin))
 
 

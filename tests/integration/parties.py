@@ -24,9 +24,9 @@ from agentworld_core.ids import topic
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_core.signing import sign
 from agentworld_node.cli.app import NO_ANSWER
-from agentworld_node.local.home import WorldFolder
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from agentworld_node.supervisor.world_dir import WorldFolder
 from tests.integration.blackbox.isolation import is_inside, run_inside
 from tests.integration.blackbox.machines import NAMESPACES, open_network, run
 from tests.integration.worlds import CLI, SECONDS, resource, until

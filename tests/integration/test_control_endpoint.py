@@ -10,12 +10,12 @@ import aiohttp
 import pytest
 
 from agentworld_core.errors import AgentWorldError, NotAvailable
-from agentworld_node.local.control import ControlClient
-from agentworld_node.local.desired import Applied, Outcome
-from agentworld_node.local.manifests import Given, RefusedManifests, parse_documents
-from agentworld_node.local.record import SupervisorRecord
-from agentworld_node.local.state import WorldState
-from agentworld_node.local.supervisor import MAX_BODY_BYTES, ControlServer
+from agentworld_node.supervisor.client import ControlClient
+from agentworld_node.supervisor.desired import Applied, Outcome
+from agentworld_node.supervisor.lockfile import SupervisorRecord
+from agentworld_node.supervisor.manifests import Given, RefusedManifests, parse_documents
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.supervisor import MAX_BODY_BYTES, ControlServer
 from tests.integration.worlds import key, world
 
 STATE = WorldState(world="aurora", world_id="aurora", genesis_hash="ab" * 32, gateway="", data="/data")

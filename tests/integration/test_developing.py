@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.local.processes import start_time
+from agentworld_node.supervisor.processes import start_time
 from tests.integration.worlds import CLI, run_cli, until
 
 pytestmark = pytest.mark.integration

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from agentworld_client.keys import generate, save
-from agentworld_node.local.processes import LOOPBACK, start_time
-from agentworld_node.local.record import is_running
-from agentworld_node.local.state import WorldState
+from agentworld_node.supervisor.lockfile import is_running
+from agentworld_node.supervisor.processes import LOOPBACK, start_time
+from agentworld_node.supervisor.status import WorldState
 from tests.integration.worlds import (
     LocalWorld,
     agents,

@@ -16,7 +16,7 @@ import pytest
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.local.home import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldFolder
 from tests.effort import few_of
 from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, until, verify, world
 

@@ -12,7 +12,7 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.world.actions import MAX_COORDINATE
-from agentworld_node.local.home import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldFolder
 from agentworld_sandbox.scripts import build_script
 from tests.browser import Chromium, Firefox, Page, page
 from tests.integration.worlds import LocalWorld, until, world

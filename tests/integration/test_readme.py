@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.cli.developing import own_folder
-from agentworld_node.local.home import WorldFolder
-from agentworld_node.local.processes import LOOPBACK
+from agentworld_node.cli.commands.dev import own_folder
+from agentworld_node.supervisor.processes import LOOPBACK
+from agentworld_node.supervisor.world_dir import WorldFolder
 from tests import readme
 from tests.integration.worlds import SECONDS, until
 

@@ -20,10 +20,10 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import ActionEnvelope
-from agentworld_node.local.control import ControlClient
-from agentworld_node.local.processes import LOOPBACK, start_time
-from agentworld_node.local.record import find_supervisor
-from agentworld_node.local.state import WorldState
+from agentworld_node.supervisor.client import ControlClient
+from agentworld_node.supervisor.lockfile import find_supervisor
+from agentworld_node.supervisor.processes import LOOPBACK, start_time
+from agentworld_node.supervisor.status import WorldState
 
 T = TypeVar("T")
 SECONDS = 200.0

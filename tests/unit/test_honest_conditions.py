@@ -13,7 +13,7 @@ import pytest
 from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import RULES
-from agentworld_node.local.supervisor import Supervisor
+from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_operator.reconcile.world import has_news
 from tests.unit.node.local.fakes import FakeProcess, OneMachine, declared, world
 from tests.unit.operator.harness import Harness, running

@@ -30,8 +30,8 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.alerts.queue import RULES, SINKS, AlertQueue, Letter
 from agentworld_node.alerts.sinks import Sink, SinkFailed, sinks_of
-from agentworld_node.async_tools import Spawner, rest
-from agentworld_node.files import SettingsFile
+from agentworld_node.config_files import SettingsFile
+from agentworld_node.util.aio import Spawner, rest
 
 log = logging.getLogger(__name__)
 

@@ -16,11 +16,11 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.manifests.fields import format_duration
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
 from agentworld_core.world.modules.capacity import size_warning, state_limit, state_size
+from agentworld_node.config_files import SettingsFile
 from agentworld_node.consensus.omissions import OmissionExchange
 from agentworld_node.consensus.progress import Progress
-from agentworld_node.consensus.reconciliation import RevocationComparer
-from agentworld_node.files import SettingsFile
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.membership.revocation_sync import RevocationComparer
 
 MINUTE_MS = 60_000
 GRACE_MS = 10_000

@@ -25,7 +25,7 @@ from agentworld_core.alerts.rules import LONGEST_SILENCE_MS, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Busy
 from agentworld_node.storage.errors import QueueDamaged, StorageFailed, StorageFull
-from agentworld_node.storage.files import LOCAL_FILES, free_name
+from agentworld_node.storage.filesystem import LOCAL_FILES, free_name
 from agentworld_node.storage.sqlite_file import SqliteFile
 
 log = logging.getLogger(__name__)

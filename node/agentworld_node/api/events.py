@@ -15,7 +15,6 @@ from aiohttp import web
 from agentworld_client.events import EventFilter, EventKeys
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_node.api.connections import NoTurn, connection_of, pieces, write_piece
-from agentworld_node.api.followers import QUIET_SECONDS, BlockText, Follower, Followers
 from agentworld_node.api.limits import (
     MAX_BLOCKS,
     MAX_BLOCKS_BYTES,
@@ -25,9 +24,10 @@ from agentworld_node.api.limits import (
     in_decoder_thread,
 )
 from agentworld_node.api.requests import JSON, integer, number, packed, takes_gzip
-from agentworld_node.async_tools import offload
+from agentworld_node.api.subscribers import QUIET_SECONDS, BlockText, Follower, Followers
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.node import Node
+from agentworld_node.util.aio import offload
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from aiohttp.typedefs import Middleware
 
 from agentworld_core.errors import Unauthorized
 from agentworld_node.api.requests import Handler
-from agentworld_node.files import SettingsFile
+from agentworld_node.config_files import SettingsFile
 
 _HOST = re.compile(r"(?P<name>\[[^]]*\]|[^:]*)(?::(?P<port>[0-9]*))?")
 _PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP")

@@ -46,13 +46,12 @@ from agentworld_core.ordering.mempool import Waiting
 from agentworld_core.signing import unsigned_id
 from agentworld_core.world.modules.apply import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
-from agentworld_node.alerts.alerts import Alerts
+from agentworld_node.alerts.service import Alerts
 from agentworld_node.alerts.sinks import document_of
 from agentworld_node.api import requests
 from agentworld_node.api.connections import BoundedRunner, bounded_memory, connection_of
 from agentworld_node.api.descriptions import Descriptions
 from agentworld_node.api.events import SSE, answer_events, block_events
-from agentworld_node.api.followers import Followers
 from agentworld_node.api.hosts import check_host
 from agentworld_node.api.limits import (
     MAX_BLOCKS,
@@ -70,6 +69,7 @@ from agentworld_node.api.limits import (
     while_serving,
 )
 from agentworld_node.api.page import page_file
+from agentworld_node.api.peers import peers_document, providers_document
 from agentworld_node.api.requests import (
     JSON,
     Operation,
@@ -85,14 +85,14 @@ from agentworld_node.api.requests import (
     openapi_document,
     packed,
 )
-from agentworld_node.async_tools import SMALL_BYTES
-from agentworld_node.consensus.board import BYTES_PER_KEY
+from agentworld_node.api.status import StatusReporter
+from agentworld_node.api.subscribers import Followers
 from agentworld_node.gateway.gateway import Accepted, SubmitResult
 from agentworld_node.ledger.state_view import Moment
+from agentworld_node.membership.draft_exchange import BYTES_PER_KEY
 from agentworld_node.node import Node
-from agentworld_node.peers import peers_document, providers_document
-from agentworld_node.status import StatusReporter
 from agentworld_node.storage.errors import BlobNotFound
+from agentworld_node.util.aio import SMALL_BYTES
 
 log = logging.getLogger(__name__)
 

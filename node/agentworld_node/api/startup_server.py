@@ -19,7 +19,7 @@ from agentworld_client.startup import Startup
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_node.api.limits import server_log
 from agentworld_node.api.requests import errors_as_json
-from agentworld_node.network.port import hosts_to_listen_on
+from agentworld_node.network.interface import hosts_to_listen_on
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.world_file import WORLD
 

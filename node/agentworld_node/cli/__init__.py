@@ -11,7 +11,7 @@ def main(name: str = "agentworld") -> None:
     except KeyboardInterrupt:
         sys.exit(130)  # before any command could begin
     except ImportError as error:  # before a command could begin, and with it the guard that prints errors
-        from agentworld_node.interpreter import explain_import_error
+        from agentworld_node.util.interpreter import explain_import_error
 
         if (explained := explain_import_error(error)) is None:
             raise
@@ -60,6 +60,6 @@ def _main(name: str) -> None:
     if name == "agentworld":
         run()
     else:
-        from agentworld_node.cli.in_cluster import plugin
+        from agentworld_node.cli.kubectl_commands import plugin
 
         run(plugin)

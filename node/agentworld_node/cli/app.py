@@ -28,9 +28,9 @@ from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat, NotAvailable, TimedOut
 from agentworld_core.ids import check_hash
-from agentworld_node.cli.commands import MODULES, SECTIONS, Output, print_json, print_line
-from agentworld_node.cli.guard import guarded
-from agentworld_node.cli.local import DATA_VARIABLE, explain_silence
+from agentworld_node.cli.error_handler import guarded
+from agentworld_node.cli.local_worlds import DATA_VARIABLE, explain_silence
+from agentworld_node.cli.registry import MODULES, SECTIONS, Output, print_json, print_line
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
 

@@ -20,14 +20,14 @@ from agentworld_client.util.os_errors import LoopErrors, raise_open_files
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text_input import parse_json
-from agentworld_node.cli.commands import Output
-from agentworld_node.cli.guard import guarded
-from agentworld_node.input_files import read_file
-from agentworld_node.interpreter import check_interpreter
-from agentworld_node.late_certificates import late_certificates
-from agentworld_node.logs import LogFormatter
+from agentworld_node.cli.error_handler import guarded
+from agentworld_node.cli.registry import Output
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.storage.startup_progress import StartupProgress
+from agentworld_node.util.input_files import read_file
+from agentworld_node.util.interpreter import check_interpreter
+from agentworld_node.util.lazy_ca_bundle import late_certificates
+from agentworld_node.util.logs import LogFormatter
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
@@ -72,9 +72,9 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     with late_certificates():
         from agentworld_node.api.server import http_server
         from agentworld_node.api.startup_server import StartupServer
-    from agentworld_node.late_sandbox import LateSandbox
     from agentworld_node.node import Node
-    from agentworld_node.sync.regaining import regain_snapshot
+    from agentworld_node.sync.snapshot_recovery import regain_snapshot
+    from agentworld_node.util.lazy_sandbox import LateSandbox
 
     collect_rarely()
     sandbox = LateSandbox(Path(settings.data_folder) / "native-modules")
@@ -132,7 +132,7 @@ def read_config(path: Path) -> NodeConfig:
     try:
         documents = [parse_json(data, field="--config")]
     except InvalidField:
-        from agentworld_node.yaml_documents import read_documents  # which takes its time to import
+        from agentworld_node.util.yaml_documents import read_documents  # which takes its time to import
 
         documents = read_documents(data, field="--config")
     if len(documents) != 1:

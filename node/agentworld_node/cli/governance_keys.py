@@ -11,8 +11,8 @@ from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.local import folder_behind
-from agentworld_node.local.home import WorldFolder
+from agentworld_node.cli.local_worlds import folder_behind
+from agentworld_node.supervisor.world_dir import WorldFolder
 
 NOT_NEEDED = "Not needed for a world that runs on this machine."
 

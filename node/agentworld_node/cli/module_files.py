@@ -17,7 +17,7 @@ from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.description import SUFFIX, described
 from agentworld_core.world.modules.manifest import ENTRIES
 from agentworld_core.world.modules.parsing import read_json
-from agentworld_node.input_files import read_file
+from agentworld_node.util.input_files import read_file
 
 MANIFEST = "manifest.json"
 

@@ -18,8 +18,8 @@ from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
 from agentworld_core.terminal import visible
 from agentworld_core.text_input import parse_json
-from agentworld_node.cli.commands import Output, print_json
-from agentworld_node.logs import PlainFormatter
+from agentworld_node.cli.registry import Output, print_json
+from agentworld_node.util.logs import PlainFormatter
 
 __all__ = [
     "Output", "console", "errors", "moment", "print_error", "print_json", "print_pairs", "print_rows", "rows_text",

@@ -23,10 +23,10 @@ from agentworld_core.membership.parties import address_scope_warnings, key_names
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
 from agentworld_core.terminal import printable
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.directories import differences
-from agentworld_node.cli.local import local_worlds
+from agentworld_node.cli.commands.directory import differences
+from agentworld_node.cli.local_worlds import local_worlds
 from agentworld_node.cli.output import Output, console, errors, print_rows, value_text
-from agentworld_node.local.home import WorldFolder
+from agentworld_node.supervisor.world_dir import WorldFolder
 
 
 def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Directory | None:

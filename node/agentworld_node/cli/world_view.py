@@ -17,10 +17,10 @@ from rich.text import Text
 
 from agentworld_core.planning.node_config import PEERS_FILE
 from agentworld_node.cli.output import console, print_json, print_pairs, rows_text
-from agentworld_node.files import read_peers
-from agentworld_node.local import interfaces
-from agentworld_node.local.state import ANSWERING, WorldState, differences
-from agentworld_node.logs import local_time
+from agentworld_node.config_files import read_peers
+from agentworld_node.supervisor import interfaces
+from agentworld_node.supervisor.status import ANSWERING, WorldState, differences
+from agentworld_node.util.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
 SHOWN_EVENTS = 6

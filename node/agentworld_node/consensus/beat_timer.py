@@ -11,7 +11,7 @@ from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.omissions import BEAT_RETRY_MS
 from agentworld_core.world.modules.apply import last_beat
 from agentworld_core.world.state import BeatRecord
-from agentworld_node.hold import HeldTime
+from agentworld_node.time_control import HeldTime
 
 
 class BeatTimer:

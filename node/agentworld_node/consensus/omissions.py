@@ -27,7 +27,7 @@ from agentworld_core.messages import WorldBlock
 from agentworld_node.consensus.beat_timer import BeatTimer
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Network
+from agentworld_node.network.interface import Network
 from agentworld_node.sync.signed_set import publish
 
 log = logging.getLogger(__name__)

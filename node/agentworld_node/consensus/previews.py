@@ -13,11 +13,11 @@ from agentworld_core.ledger.block import EarlyExecution
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.preview import BlockPreview, PreviewOutcome, execute_early, preview_of
 from agentworld_core.messages import ActionEnvelope, ProposalBody, Round
-from agentworld_node.async_tools import Spawner
+from agentworld_node.action_verifier import ActionVerifier
 from agentworld_node.consensus.builder import CLOCK
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.metrics import Metrics
-from agentworld_node.verification import ActionVerifier
+from agentworld_node.util.aio import Spawner
 
 log = logging.getLogger(__name__)
 

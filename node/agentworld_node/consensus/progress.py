@@ -10,12 +10,12 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.status import ConsensusSnapshot, HeightView, ProgressVerdict, verdict
 from agentworld_core.dataclass import dataclass
-from agentworld_node.async_tools import rest
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.lease.loop import LeaseLoop
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.port import Network
-from agentworld_node.sync.blocks import Synchronizer
+from agentworld_node.network.interface import Network
+from agentworld_node.sync.block_sync import Synchronizer
+from agentworld_node.util.aio import rest
 
 LOOK_SECONDS = 1.0
 

@@ -21,12 +21,12 @@ from agentworld_core.errors import AgentWorldError, Busy
 from agentworld_core.ids import protocol
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory, Proposal, Vote
-from agentworld_node.async_tools import Spawner
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.waiver import has_waiver, remove_waiver
-from agentworld_node.network.port import Network, ProtocolUnavailable
-from agentworld_node.sync.asking import question_of
-from agentworld_node.sync.blocks import Synchronizer
+from agentworld_node.network.interface import Network, ProtocolUnavailable
+from agentworld_node.sync.block_sync import Synchronizer
+from agentworld_node.sync.peer_requests import question_of
+from agentworld_node.util.aio import Spawner
 
 log = logging.getLogger(__name__)
 

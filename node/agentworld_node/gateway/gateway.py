@@ -51,15 +51,15 @@ from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
 from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor, envelope_id
-from agentworld_node.async_tools import offload, rest
+from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
-from agentworld_node.gateway.saved_pool import SavedAction
+from agentworld_node.gateway.mempool_file import SavedAction
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Network
-from agentworld_node.verification import ActionVerifier, Checked
+from agentworld_node.network.interface import Network
+from agentworld_node.util.aio import offload, rest
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from agentworld_client.util.files import sync_folder
 from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
-from agentworld_node.async_tools import rest
+from agentworld_node.util.aio import rest
 
 VERSIONS_KEPT = 8
 LOOK_SECONDS = 0.5

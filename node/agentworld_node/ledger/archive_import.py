@@ -25,7 +25,7 @@ from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, ResumableFiles, make_folders, sync_tree, take_lock
+from agentworld_node.storage.filesystem import LOCAL_FILES, ResumableFiles, make_folders, sync_tree, take_lock
 from agentworld_node.storage.world_file import WORLD
 
 log = logging.getLogger(__name__)

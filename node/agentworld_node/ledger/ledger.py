@@ -53,7 +53,6 @@ from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.execution import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
-from agentworld_node.async_tools import begin
 from agentworld_node.ledger.action_counts import ActionCounts
 from agentworld_node.ledger.blocks import (
     BEGUN_AT,
@@ -70,16 +69,17 @@ from agentworld_node.ledger.blocks import (
     row_of,
     snapshot_blobs,
 )
-from agentworld_node.ledger.data_folder import DataFolder
+from agentworld_node.ledger.data_dir import DataFolder
 from agentworld_node.ledger.persistence import Persistence
 from agentworld_node.ledger.records import EVIDENCE, REVOCATION, signed_proposal, signed_vote, start_behind, votes_above
 from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.ledger.retention import Retention
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.votes_file import Signed
 from agentworld_node.storage.world_file import BlobEntry, BlockRow, DirectoryRow
+from agentworld_node.util.aio import begin
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 from agentworld_node.ledger.blocks import FIRST, GENESIS, read_block, read_bundle, row_of
-from agentworld_node.ledger.data_folder import data_folder, read_world
+from agentworld_node.ledger.data_dir import data_folder, read_world
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFailed
 from agentworld_node.storage.world_file import BlockRow

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, WriteProblem
 from agentworld_core.errors import AgentWorldError, Busy
-from agentworld_node.ledger.data_folder import DataFolder
+from agentworld_node.ledger.data_dir import DataFolder
 from agentworld_node.storage.errors import StorageFull
-from agentworld_node.storage.files import FileSystem
+from agentworld_node.storage.filesystem import FileSystem
 
 log = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ import os
 from functools import partial
 from pathlib import Path
 
+from agentworld_node.ledger.migration import has_gap, rescue
 from agentworld_node.ledger.resume_point import ResumePoint
-from agentworld_node.ledger.taking_over import has_gap, rescue
 from agentworld_node.storage.errors import WorldFileDamaged, typed_errors
-from agentworld_node.storage.files import FileSystem, free_name
+from agentworld_node.storage.filesystem import FileSystem, free_name
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.storage.world_file import WORLD, WorldFile
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from agentworld_core.errors import StateMismatch
-from agentworld_node.ledger.data_folder import resting_world
+from agentworld_node.ledger.data_dir import resting_world
 from agentworld_node.storage.errors import FolderLocked, typed_errors
 
 WAIVER = "resume-voting"

@@ -11,13 +11,13 @@ from pathlib import Path
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NewerFormat
-from agentworld_node.gateway.saved_pool import PoolDamaged, read_pool
-from agentworld_node.ledger.data_folder import POOL, read_votes, resting_world
+from agentworld_node.gateway.mempool_file import PoolDamaged, read_pool
+from agentworld_node.ledger.data_dir import POOL, read_votes, resting_world
 from agentworld_node.ledger.rebuild import VOTED
 from agentworld_node.maintenance.inventory import UNREFERENCED, Amount, Finding, Inventory, Problem
 from agentworld_node.storage.errors import StorageFailed, WorldFileDamaged
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
-from agentworld_node.storage.former import is_former
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
+from agentworld_node.storage.format_v1 import is_former
 from agentworld_node.storage.votes_file import VotesFile
 
 KEPT_FINDINGS, KEPT_PROBLEMS = 1_000, 100

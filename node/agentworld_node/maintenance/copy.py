@@ -8,11 +8,11 @@ from pathlib import Path
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import ALERTS, AlertQueue
-from agentworld_node.ledger.data_folder import VOTES, check_data_folder, read_votes, read_world
+from agentworld_node.ledger.data_dir import VOTES, check_data_folder, read_votes, read_world
 from agentworld_node.ledger.rebuild import IN_USE
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem, make_folders, sync_tree
-from agentworld_node.storage.former import guard
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, make_folders, sync_tree
+from agentworld_node.storage.format_v1 import guard
 from agentworld_node.storage.world_file import WORLD, WorldFile
 
 

@@ -15,10 +15,10 @@ from pathlib import Path
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import StateMismatch
-from agentworld_node.ledger.data_folder import STATES, DataFolder, check_data_folder, resting_world
+from agentworld_node.ledger.data_dir import STATES, DataFolder, check_data_folder, resting_world
 from agentworld_node.maintenance.inventory import Amount, Inventory
 from agentworld_node.storage.errors import StorageFull
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WorldFile
 
 AT_ONCE = 4096

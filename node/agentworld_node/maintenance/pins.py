@@ -15,9 +15,9 @@ from agentworld_core.ids import is_hash
 from agentworld_core.ledger.block import MANIFEST_LIMIT
 from agentworld_core.messages import SnapshotManifest
 from agentworld_node.ledger.blocks import FIRST, parts_of, read_block, row_of
-from agentworld_node.ledger.data_folder import DataFolder, check_data_folder, read_world
+from agentworld_node.ledger.data_dir import DataFolder, check_data_folder, read_world
 from agentworld_node.storage.errors import BlobNotFound
-from agentworld_node.storage.former import is_former
+from agentworld_node.storage.format_v1 import is_former
 from agentworld_node.storage.world_file import WORLD, Link, Pin, WorldFile
 
 MAX_NOTE = 200

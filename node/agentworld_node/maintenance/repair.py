@@ -26,13 +26,13 @@ from agentworld_core.messages import Directory, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.blocks import GENESIS, has_snapshot, put_bundle, read_block, read_bundle
-from agentworld_node.ledger.data_folder import DataFolder, resting_world
+from agentworld_node.ledger.data_dir import DataFolder, resting_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import RECORD_LIMIT
 from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.maintenance.check import CheckReport, check
 from agentworld_node.maintenance.inventory import UNREFERENCED, Inventory
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WorldFile
 
 log = logging.getLogger(__name__)

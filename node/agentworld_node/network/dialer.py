@@ -14,8 +14,8 @@ from concurrent.futures import Future
 from typing import Any
 
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.network.port import Peer, split_address
-from agentworld_node.network.serving import Counters
+from agentworld_node.network.handlers import Counters
+from agentworld_node.network.interface import Peer, split_address
 
 logger = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ from typing import Protocol
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.dialer import Dial, Dialer
 from agentworld_node.network.envelopes import Envelopes
-from agentworld_node.network.port import Limits, Network
-from agentworld_node.network.serving import Counters, Inbox, Server
+from agentworld_node.network.handlers import Counters, Inbox, Server
+from agentworld_node.network.interface import Limits, Network
 
 
 class Host(Network, Protocol):

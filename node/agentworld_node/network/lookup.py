@@ -21,7 +21,7 @@ from agentworld_core.ids import check_peer_id, protocol
 from agentworld_node.network.envelopes import span_at, with_length
 from agentworld_node.network.frames import FrameError, parse_request, request_body
 from agentworld_node.network.host import Host
-from agentworld_node.network.port import NumberOf, Peer
+from agentworld_node.network.interface import NumberOf, Peer
 
 logger = logging.getLogger(__name__)
 

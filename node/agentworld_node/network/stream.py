@@ -24,8 +24,8 @@ from agentworld_node.network.frames import (
     parse_request,
     request_body,
 )
-from agentworld_node.network.port import Limits, PeerUnavailable
-from agentworld_node.network.serving import Counters, Reply, Server, reply_of
+from agentworld_node.network.handlers import Counters, Reply, Server, reply_of
+from agentworld_node.network.interface import Limits, PeerUnavailable
 
 logger = logging.getLogger(__name__)
 

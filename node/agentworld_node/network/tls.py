@@ -22,10 +22,10 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.ids import check_peer_id, peer_id_of
 from agentworld_core.planning.node_config import host_port
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.async_tools import rest
 from agentworld_node.network.dialer import Dial, Dialer, first_stays, in_background, is_local
 from agentworld_node.network.envelopes import Envelopes
 from agentworld_node.network.frames import FrameError, Kind, Message, parse_request, request_body
+from agentworld_node.network.handlers import Counters, Inbox, Server
 from agentworld_node.network.handshake import (
     ALPN,
     FIRST_BYTE,
@@ -34,8 +34,7 @@ from agentworld_node.network.handshake import (
     answering_context,
     dialling_context,
 )
-from agentworld_node.network.lookup import Lookup
-from agentworld_node.network.port import (
+from agentworld_node.network.interface import (
     GossipHandler,
     Limits,
     Peer,
@@ -44,8 +43,9 @@ from agentworld_node.network.port import (
     hosts_to_listen_on,
     listens_on_all,
 )
-from agentworld_node.network.serving import Counters, Inbox, Server
+from agentworld_node.network.lookup import Lookup
 from agentworld_node.network.stream import CHECK_SECONDS, SILENT_SECONDS, Stream
+from agentworld_node.util.aio import rest
 
 if TYPE_CHECKING:
     from agentworld_node.network.libp2p import Guest

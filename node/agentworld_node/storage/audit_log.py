@@ -19,7 +19,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.audit import APPLIED, LOG, REFUSED, AuditChain, is_entry, to_line
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_node.storage.errors import typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem, free_name, put_durably
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem, free_name, put_durably
 
 log = logging.getLogger(__name__)
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from agentworld_core.errors import AgentWorldError, Busy, InvalidField
-from agentworld_node.interpreter import check_sqlite_version
 from agentworld_node.storage.errors import StorageFailed, StorageFull, is_no_room, typed_errors
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
+from agentworld_node.util.interpreter import check_sqlite_version
 
 _ALWAYS = ("cell_size_check=ON", "fullfsync=ON")  # on macOS, a plain fsync ends in the cache of the disk
 _PROBE_BYTES = 64 * 1024

@@ -14,7 +14,7 @@ from pathlib import Path
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.tree import Tree, TreeLeaf, tree_from_sorted
-from agentworld_node.storage.files import FileSystem, put_file
+from agentworld_node.storage.filesystem import FileSystem, put_file
 
 log = logging.getLogger(__name__)
 

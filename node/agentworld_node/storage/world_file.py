@@ -33,7 +33,7 @@ from agentworld_node.storage.errors import (
     TooManyPins,
     WorldFileDamaged,
 )
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.sqlite_file import SqliteFile
 
 if sys.version_info >= (3, 14):

@@ -18,9 +18,9 @@ from agentworld_core.membership.directory import is_quorum
 from agentworld_core.membership.parties import party_of
 from agentworld_core.messages import Directory
 from agentworld_core.world.actions import MAX_CLOCK_AHEAD_MS
-from agentworld_node.async_tools import rest
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.port import Network
+from agentworld_node.network.interface import Network
+from agentworld_node.util.aio import rest
 
 log = logging.getLogger(__name__)
 

@@ -17,9 +17,9 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import is_shared
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.messages import Genesis
-from agentworld_node.async_tools import rest
-from agentworld_node.network.port import Network, ProtocolUnavailable
-from agentworld_node.sync.asking import REQUEST_SECONDS
+from agentworld_node.network.interface import Network, ProtocolUnavailable
+from agentworld_node.sync.peer_requests import REQUEST_SECONDS
+from agentworld_node.util.aio import rest
 
 log = logging.getLogger(__name__)
 

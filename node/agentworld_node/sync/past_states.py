@@ -24,7 +24,7 @@ from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.state_view import Moment
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
 from agentworld_node.storage.state_files import StateFiles
-from agentworld_node.sync.history import History
+from agentworld_node.sync.backfill import History
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from agentworld_client.status import MemberSeen
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.messages import Member
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.port import Network
+from agentworld_node.network.interface import Network
 
 HEARD_MS = 7000
 """So long a head says that its sender is there: two of three may be lost."""

@@ -52,10 +52,10 @@ from agentworld_core.set_reconciliation import (
     numbers_in,
     sketch,
 )
-from agentworld_node.async_tools import Spawner, begin, rest
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Network, ProtocolUnavailable
+from agentworld_node.network.interface import Network, ProtocolUnavailable
+from agentworld_node.util.aio import Spawner, begin, rest
 
 log = logging.getLogger(__name__)
 

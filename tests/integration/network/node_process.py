@@ -7,7 +7,7 @@ import json
 import sys
 from typing import Any
 
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from tests.integration.network.older import OlderNetwork
 
@@ -32,7 +32,7 @@ async def obey(network: TlsNetwork, command: dict[str, Any]) -> dict[str, Any]:
         case "connected":
             return {"connected": list(network.connected())}
         case "needless":
-            lean = sys.modules.get("agentworld_node.network.libp2p.lean")
+            lean = sys.modules.get("agentworld_node.network.libp2p.lazy_import")
             return {"imported": sorted(sys.modules.keys() & (lean.LATER if network.guest else {"libp2p", "trio"}))}
     return {}
 

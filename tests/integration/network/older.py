@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from agentworld_node.network.port import PeerUnavailable
+from agentworld_node.network.interface import PeerUnavailable
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 
 

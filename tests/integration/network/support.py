@@ -19,10 +19,10 @@ from typing import Any
 
 import trio
 
-from agentworld_node.local.processes import free_port
-from agentworld_node.network.libp2p.guest import Session
-from agentworld_node.network.port import Limits, Network, Peer, PeerUnavailable
+from agentworld_node.network.interface import Limits, Network, Peer, PeerUnavailable
+from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from agentworld_node.supervisor.processes import free_port
 from tests.integration.network.older import OlderNetwork
 from tests.memory_network import MemoryHub, MemoryNetwork
 

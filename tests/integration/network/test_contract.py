@@ -9,8 +9,8 @@ import pytest
 
 from agentworld_core.errors import Busy, InvalidField, NotFound, TimedOut, TooLarge
 from agentworld_node.network import stream
-from agentworld_node.network.port import Limits, PeerUnavailable, ProtocolUnavailable, RequestFailed
-from agentworld_node.network.serving import COUNTERS
+from agentworld_node.network.handlers import COUNTERS
+from agentworld_node.network.interface import Limits, PeerUnavailable, ProtocolUnavailable, RequestFailed
 from tests.integration.network.support import (
     ECHO,
     PATIENCE,

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.network.tls import NetworkConfig
 from tests.integration.network.support import ECHO, ask_until, echo, fresh_seed, group, network_of
 

@@ -12,8 +12,8 @@ from libp2p.abc import INetStream
 from libp2p.custom_types import TProtocol
 from libp2p.peer.id import ID
 
-from agentworld_node.network.libp2p.guest import Session
-from agentworld_node.network.port import Limits
+from agentworld_node.network.interface import Limits
+from agentworld_node.network.libp2p.adapter import Session
 from tests.integration.network.support import (
     PATIENCE,
     TOPIC,

@@ -22,15 +22,15 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from agentworld_core.errors import InvalidField, NotAvailable
-from agentworld_node.local.processes import free_port
 from agentworld_node.network import dialer, lookup, stream
 from agentworld_node.network.dialer import is_local, resolve
 from agentworld_node.network.frames import PIECE, Kind
+from agentworld_node.network.interface import Limits, Peer
 from agentworld_node.network.libp2p import channels, gossip, kademlia
-from agentworld_node.network.libp2p.guest import Session
+from agentworld_node.network.libp2p.adapter import Session
 from agentworld_node.network.libp2p.swarm import tcp
-from agentworld_node.network.port import Limits, Peer
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from agentworld_node.supervisor.processes import free_port
 from tests.integration.network.support import (
     PATIENCE,
     TOPIC,

@@ -13,7 +13,7 @@ import pytest
 
 from agentworld_core.errors import TimedOut
 from agentworld_node.network import stream
-from agentworld_node.network.port import Limits, PeerUnavailable
+from agentworld_node.network.interface import Limits, PeerUnavailable
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from tests.integration.network.support import (
     ECHO,

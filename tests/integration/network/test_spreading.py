@@ -12,7 +12,7 @@ import pytest
 
 from agentworld_node.network import stream
 from agentworld_node.network.frames import Kind
-from agentworld_node.network.port import Limits
+from agentworld_node.network.interface import Limits
 from agentworld_node.network.tls import TlsNetwork
 from tests.integration.network.support import PATIENCE, TOPIC, Group, ask_until, eventually, group, publish_until
 

@@ -13,7 +13,7 @@ import pytest
 from agentworld_node.network import handshake, lookup, stream, tls
 from agentworld_node.network.envelopes import with_length
 from agentworld_node.network.frames import PIECE, Kind, request_body
-from agentworld_node.network.port import Limits, Peer, PeerUnavailable, RequestFailed
+from agentworld_node.network.interface import Limits, Peer, PeerUnavailable, RequestFailed
 from tests.integration.network.support import ECHO, PATIENCE, TOPIC, Group, ask_until, eventually, group
 
 

@@ -24,11 +24,12 @@ from agentworld_core.manifests.delivery_spec import (
     WebSink,
 )
 from agentworld_core.planning.node_config import LeaseConfig, NodeSettings
-from agentworld_node.alerts import alerts, delivery, queue
-from agentworld_node.alerts.alerts import Alerts
+from agentworld_node.alerts import delivery, queue
+from agentworld_node.alerts import service as alerts
 from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.queue import AlertQueue, Letter
-from agentworld_node.files import SettingsFile, read_settings
+from agentworld_node.alerts.service import Alerts
+from agentworld_node.config_files import SettingsFile, read_settings
 
 FOUND, AT_ONCE, PLACES = 1000, 20, 60
 WRITES = ("accept", "delivered", "failed", "redeliver")

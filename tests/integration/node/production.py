@@ -27,7 +27,7 @@ from agentworld_core.world.modules.state_records import read_manifest
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.gc import collect
 from agentworld_node.storage.errors import StorageFailed, StorageFull
-from agentworld_node.storage.files import FileSystem
+from agentworld_node.storage.filesystem import FileSystem
 from tests.unit.core.ledger.chains import VOTERS, Chain, header, make_genesis, resign
 from tests.unit.core.ledger.module_chain import CODE, count
 from tests.unit.core.membership.worlds import first_directory, signer

@@ -22,8 +22,8 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.block import load_manifest
 from agentworld_core.messages import BlockBundle
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
-from agentworld_node.sync.content import GET_CONTENT
-from agentworld_node.sync.joining import GET_SNAPSHOT, SnapshotOffer
+from agentworld_node.sync.blobs import GET_CONTENT
+from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer
 from agentworld_sandbox import WasmSandbox
 from tests.counter import put_in_force, total
 from tests.integration.node.cluster_of_nodes import Cluster, NodeProcess, cluster, until

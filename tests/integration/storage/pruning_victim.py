@@ -15,12 +15,12 @@ from obstore.store import LocalStore
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.world_spec import StorageSpec
+from agentworld_node.backup import index as bucket_index
+from agentworld_node.backup.pruned_history import PrunedHistory
+from agentworld_node.backup.pruning import Pruner
+from agentworld_node.backup.uploader import Bucket
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.storage.files import FileSystem
-from agentworld_node.sync import bucket_index
-from agentworld_node.sync.bucket import Bucket
-from agentworld_node.sync.pruned_history import PrunedHistory
-from agentworld_node.sync.pruning import Pruner
+from agentworld_node.storage.filesystem import FileSystem
 from tests.integration.storage.victim import Countdown
 from tests.unit.node.maintenance.folders import long_chain
 from tests.unit.node.material import settings_of
@@ -32,7 +32,7 @@ def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch)
     """Return a pruner whose bucket is a directory."""
     use_small_pages(monkeypatch)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: LocalStore(folder / "bucket", mkdir=True))
-    monkeypatch.setattr("agentworld_node.sync.bucket.AGAIN_SECONDS", 0.0)
+    monkeypatch.setattr("agentworld_node.backup.uploader.AGAIN_SECONDS", 0.0)
     monkeypatch.setattr(bucket_index, "AGAIN_SECONDS", 0.0)
     settings = settings_of(storage=StorageSpec(object_store=SPEC, prune_to_bucket=True), secrets_folder=str(folder))
     bucket = Bucket(ledger=ledger, settings=settings)

@@ -17,7 +17,7 @@ from typing import Any
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_node.cli import main
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.storage.files import FileSystem
+from agentworld_node.storage.filesystem import FileSystem
 from tests.unit.core.consensus.bench import proposal, vote
 from tests.unit.node.maintenance.folders import long_chain
 

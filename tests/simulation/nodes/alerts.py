@@ -22,7 +22,7 @@ from agentworld_core.manifests.world_spec import NetworkSpec
 from agentworld_core.ordering.lease import LeaseWrite
 from agentworld_core.planning.node_config import NodeSettings
 from agentworld_core.signing import sign
-from agentworld_node.alerts.alerts import Alerts
+from agentworld_node.alerts.service import Alerts
 from agentworld_node.alerts.sinks import Sink, SinkFailed
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation

@@ -26,25 +26,25 @@ from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equ
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import Waiting
 from agentworld_core.world.state import NonceWindow
-from agentworld_node.alerts import alerts as node_alerts
+from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.alerts import queue as alert_queue
+from agentworld_node.alerts import service as node_alerts
 from agentworld_node.alerts.queue import AlertQueue
 from agentworld_node.consensus import executor
-from agentworld_node.consensus.board import Board
 from agentworld_node.consensus.executor import Executor
-from agentworld_node.consensus.membership import MembershipRole, SharedRevocations
-from agentworld_node.consensus.reconciliation import RevocationComparer
 from agentworld_node.consensus.validator import ValidatorRole
 from agentworld_node.gateway.gateway import GatewayRole, Waiters
-from agentworld_node.gateway.saved_pool import PoolFile
+from agentworld_node.gateway.mempool_file import PoolFile
 from agentworld_node.lease.handover import Handover
 from agentworld_node.ledger import ledger as node_ledger
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.membership.draft_exchange import Board
+from agentworld_node.membership.revocation_sync import RevocationComparer
+from agentworld_node.membership.service import MembershipRole, SharedRevocations
 from agentworld_node.storage.votes_file import Signed, VotesFile
-from agentworld_node.sync import finding
-from agentworld_node.sync.blocks import Synchronizer
+from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.signed_set import SharedEvidence, SignedSet, SignedSetExchange
-from agentworld_node.verification import ActionVerifier, Checked
 from tests.simulation.command import Outcome, PlantedBug, Simulator
 from tests.simulation.nodes import modules
 from tests.simulation.nodes.faults import FAULTS

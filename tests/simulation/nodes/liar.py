@@ -20,10 +20,10 @@ from agentworld_core.ids import head_key, protocol, topic
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.messages import BlockBundle, Blocks, Vote, WorldHeadAnnounce
 from agentworld_core.signing import sign
-from agentworld_node.consensus.parts import GET_PART
-from agentworld_node.network.port import RequestHandler
-from agentworld_node.sync.blocks import GET_BLOCKS
-from agentworld_node.sync.content import GET_CONTENT
+from agentworld_node.consensus.legacy_parts import GET_PART
+from agentworld_node.network.interface import RequestHandler
+from agentworld_node.sync.blobs import GET_CONTENT
+from agentworld_node.sync.block_sync import GET_BLOCKS
 from tests.memory_network import MemoryDiscovery
 from tests.simulation.nodes.network import SimulatedNetwork
 from tests.unit.node.material import peer_id, signer

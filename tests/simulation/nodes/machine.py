@@ -14,7 +14,7 @@ from aiohttp import web
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.topology import FOLLOWERS
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.node import Node
 from tests.simulation.nodes import modules
 from tests.simulation.nodes.loop import Process

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from agentworld_node.network.port import Limits, Peer
+from agentworld_node.network.interface import Limits, Peer
 from tests.memory_network import MemoryDiscovery, MemoryHub, MemoryNetwork
 from tests.simulation.nodes.loop import Process, SimulatedLoop
 

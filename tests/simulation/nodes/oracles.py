@@ -15,7 +15,7 @@ from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.validate import check_alone, replay_bundle
 from agentworld_core.messages import Proposal, Vote
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.sync.blocks import SMALL_LAG
+from agentworld_node.sync.block_sync import SMALL_LAG
 from tests.simulation.kernel import Violation
 from tests.simulation.nodes.modules import sandbox
 

@@ -37,8 +37,8 @@ from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.genesis import shared_genesis
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import Ed25519Signer
+from agentworld_node.api.status import StatusReporter
 from agentworld_node.node import Node
-from agentworld_node.status import StatusReporter
 from tests.simulation.kernel import Violation
 from tests.unit.membership.homes import Killed, Store
 from tests.unit.node.local.fakes import declared, resource

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.ordering import deferred
+from agentworld_node.consensus import compact_proposals as offer_exchange
 from agentworld_node.consensus import executor
-from agentworld_node.consensus import offers as offer_exchange
 from agentworld_node.ledger import persistence
 
 CHECKPOINT_BYTES = 256 * 1024

@@ -12,11 +12,11 @@ import pytest
 from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import Blocks
-from agentworld_node.network.port import RequestHandler
+from agentworld_node.network.interface import RequestHandler
 from agentworld_node.node import Node
-from agentworld_node.sync import blocks
-from agentworld_node.sync.blocks import GET_BLOCKS
-from agentworld_node.sync.content import GET_CONTENT
+from agentworld_node.sync import block_sync as blocks
+from agentworld_node.sync.blobs import GET_CONTENT
+from agentworld_node.sync.block_sync import GET_BLOCKS
 from tests.simulation.nodes import runner
 from tests.simulation.nodes.clients import Client
 from tests.simulation.nodes.oracles import whole

@@ -29,9 +29,9 @@ from agentworld_core.world.actions import make_action, parse_payload
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import StateProof, parse_node, verify_proof
 from agentworld_node.api.server import _actions
-from agentworld_node.network.serving import Reply, reply_of
-from agentworld_node.storage import former
-from agentworld_node.yaml_documents import read_documents
+from agentworld_node.network.handlers import Reply, reply_of
+from agentworld_node.storage import format_v1 as former
+from agentworld_node.util.yaml_documents import read_documents
 from tests.unit.fuzz.judges import judges
 from tests.unit.fuzz.modules import module_decoders
 from tests.unit.fuzz.mutate import mutated, mutated_bytes, mutated_tree

@@ -18,9 +18,9 @@ from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.genesis import shared_genesis
 from agentworld_core.signing import unsigned
-from agentworld_node.local.driver import WorldDriver
-from agentworld_node.local.home import UNSIGNED, WorldFolder
-from agentworld_node.local.state import WorldState
+from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder
 from tests.unit.node.local.fakes import Chain, FakeClient, FakeFleet, FakePoller, OneMachine, declared, resource
 
 FOUR = ("ada", "bo", "cy", "di")

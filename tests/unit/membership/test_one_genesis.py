@@ -11,9 +11,9 @@ from typer.testing import CliRunner
 
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft
-from agentworld_node.cli import signing
 from agentworld_node.cli.app import FAILED, app
-from agentworld_node.local.founding import Meeting
+from agentworld_node.cli.commands import governance as signing
+from agentworld_node.supervisor.shared_genesis import Meeting
 from agentworld_node.sync.genesis_check import FOUNDING
 from tests.unit.membership.founders import Founders
 from tests.unit.node.running import eventually

@@ -27,11 +27,11 @@ from agentworld_core.messages import Member, Revocation
 from agentworld_core.planning.genesis import check_shared, shared_genesis
 from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_others
 from agentworld_core.signing import add_signature
-from agentworld_node.cli import signing
 from agentworld_node.cli.app import app
-from agentworld_node.files import read_peers
-from agentworld_node.local import driver
-from agentworld_node.local.manifests import RefusedManifests
+from agentworld_node.cli.commands import governance as signing
+from agentworld_node.config_files import read_peers
+from agentworld_node.supervisor import reconciler as driver
+from agentworld_node.supervisor.manifests import RefusedManifests
 from tests.unit.core.membership.worlds import signer
 from tests.unit.membership.parties import FOUR, Party, Shared, SharedChain, SharedClient, governance_of, key_of, party
 from tests.unit.node.local.fakes import OneMachine, declared, resource

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_client.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
 from agentworld_core.consensus.status import ProgressVerdict
-from agentworld_node.local.state import WorldState
+from agentworld_node.supervisor.status import WorldState
 from tests.unit.membership.parties import Party, Shared
 from tests.unit.membership.test_parties import world as world  # noqa: PLC0414 - a fixture
 

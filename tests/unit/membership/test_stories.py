@@ -27,7 +27,7 @@ from agentworld_core.membership.directory import (
 from agentworld_core.messages import Revocation
 from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer, add_signature
-from agentworld_node.local import driver
+from agentworld_node.supervisor import reconciler as driver
 from tests.effort import few_of
 from tests.unit.core.membership.worlds import signer
 from tests.unit.membership.homes import Home, InMemory, Killed, OnKubernetes, OnOneMachine

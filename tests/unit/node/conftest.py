@@ -13,7 +13,7 @@ import pytest
 import typer.main
 from typer.core import TyperGroup
 
-from agentworld_node.cli.commands import MODULES
+from agentworld_node.cli.registry import MODULES
 from tests.unit.node.material import PARAMETERS, Material
 from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
 

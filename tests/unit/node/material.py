@@ -27,7 +27,7 @@ from agentworld_core.messages import (
 from agentworld_core.planning.node_config import SETTINGS_FILE, LeaseConfig, NodeConfig, NodeSettings
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_core.world.state import RULES
-from agentworld_node.files import SettingsFile, read_settings
+from agentworld_node.config_files import SettingsFile, read_settings
 
 WORLD = "aurora"
 VALIDATORS = ("v0", "v1", "v2", "v3")

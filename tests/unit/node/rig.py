@@ -11,17 +11,17 @@ from agentworld_core.messages import BlockBundle, Equivocation
 from agentworld_core.ordering.deferred import DeferredActions
 from agentworld_core.ordering.mempool import BatchLimits, Mempool, MempoolLimits
 from agentworld_core.peer_scores import PeerScores
+from agentworld_node.action_verifier import ActionVerifier
 from agentworld_node.consensus.executor import WaitingDirectory
-from agentworld_node.consensus.membership import MembershipRole
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.gateway.gateway import GatewayRole
+from agentworld_node.keyring import KeyFolder, NodeKeyring
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.membership.service import MembershipRole
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Peer
-from agentworld_node.signer import KeyFolder, NodeKeyring
+from agentworld_node.network.interface import Peer
 from agentworld_node.storage.audit_log import AuditLog
 from agentworld_node.sync.signed_set import RefusedMessages, SharedEvidence, SignedSetExchange
-from agentworld_node.verification import ActionVerifier
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.core.ledger.chains import Chain
 

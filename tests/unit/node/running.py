@@ -14,7 +14,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.api.server import http_server
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.node import Node
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import Material, peer_id

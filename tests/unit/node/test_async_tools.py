@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from agentworld_node.async_tools import TICK_SECONDS, rest
+from agentworld_node.util.aio import TICK_SECONDS, rest
 
 
 @pytest.mark.parametrize("seconds", [TICK_SECONDS, 1.0, 2.0, 15.0])

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_node.hold import HOLD_FILE, HeldTime, Hold, encoded
+from agentworld_node.time_control import HOLD_FILE, HeldTime, Hold, encoded
 
 
 async def test_who_waits_is_let_in_by_a_step_that_a_busy_node_sees_late(tmp_path: Path) -> None:

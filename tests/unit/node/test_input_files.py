@@ -10,13 +10,11 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.input_files import read_file
+from agentworld_node.util.input_files import read_file
 
 
 def test_an_argument_does_not_depend_on_the_locale() -> None:
-    program = (
-        "import sys; from agentworld_node.input_files import typed_text as t; print(ascii(t(sys.argv[1], field='x')))"
-    )
+    program = "import sys; from agentworld_node.util.input_files import typed_text as t; print(ascii(t(sys.argv[1], field='x')))"
     ascii_only = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     words = [sys.executable, "-c", program, "Grüße".encode()]
     assert subprocess.run(words, env=ascii_only, capture_output=True, check=True).stdout == rb"'Gr\xfc\xdfe'" + b"\n"

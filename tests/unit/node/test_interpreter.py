@@ -13,10 +13,10 @@ from typer.testing import CliRunner
 
 from agentworld_core.errors import Unsupported
 from agentworld_node.cli.app import FAILED, app
-from agentworld_node.interpreter import check_interpreter
-from agentworld_node.local.home import WorldFolder
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.storage.world_file import WorldFile
+from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.util.interpreter import check_interpreter
 
 
 @pytest.fixture

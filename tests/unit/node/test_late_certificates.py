@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from agentworld_node.late_certificates import late_certificates
+from agentworld_node.util.lazy_ca_bundle import late_certificates
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import ModuleCall
-from agentworld_node.late_sandbox import LateSandbox
+from agentworld_node.util.lazy_sandbox import LateSandbox
 from tests.unit.sandbox.wat import LIMITS, module
 
 
@@ -28,7 +28,7 @@ def test_it_runs_modules_like_any_other(tmp_path: Path) -> None:
 def test_a_node_is_imported_without_what_few_worlds_need() -> None:
     program = """
 import sys
-import agentworld_node.api.server, agentworld_node.cli.foreground, agentworld_node.late_sandbox
+import agentworld_node.api.server, agentworld_node.cli.foreground, agentworld_node.util.lazy_sandbox
 print(*sys.modules)
 """
     command = [sys.executable, "-c", program]

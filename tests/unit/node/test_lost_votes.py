@@ -21,7 +21,7 @@ from agentworld_core.ids import protocol, topic
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.messages import PREVOTE, Round, Vote
 from agentworld_core.signing import sign
-from agentworld_node.cli.store import store_app
+from agentworld_node.cli.commands.store import store_app
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.votes_file import VOTE, Signed, VotesFile
 from tests.unit.core.consensus.bench import make_block

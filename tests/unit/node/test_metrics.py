@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from agentworld_node.api.status import register_gauges
 from agentworld_node.metrics import Metrics
-from agentworld_node.status import register_gauges
 from tests.scraping import scraped
 from tests.unit.core.membership.worlds import first_directory, member, signer
 

@@ -21,11 +21,11 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.planning.node_config import NodeSettings
 from agentworld_node.api.server import http_server
-from agentworld_node.files import WatchedFile, read_peers, read_settings
+from agentworld_node.config_files import WatchedFile, read_peers, read_settings
 from agentworld_node.lease.file import FileLeaseStore
 from agentworld_node.node import Node, NodeFailed
 from agentworld_node.storage.errors import FolderLocked, StorageFailed, StorageFull, VotesMissing
-from agentworld_node.storage.files import FileSystem
+from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.node.ledger.test_ledger import fail
 from tests.unit.node.material import Material, make_genesis, peer_id, registrations
@@ -264,7 +264,7 @@ class TestIdle:
     async def test_a_world_in_which_nobody_acts_writes_nothing_but_the_lease(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("agentworld_node.sync.blocks.ANNOUNCE_SECONDS", 0.02)
+        monkeypatch.setattr("agentworld_node.sync.block_sync.ANNOUNCE_SECONDS", 0.02)
         monkeypatch.setattr("agentworld_node.sync.signed_set.RECONCILE_SECONDS", 0.02)
         monkeypatch.setattr("agentworld_node.node.WATCH_SECONDS", 0.02)
         async with memory_world(Material(tmp_path)) as world:

@@ -31,7 +31,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.signing import sign
 from agentworld_node import observer as observer_module
 from agentworld_node.observer import Observer, Origin, observe
-from agentworld_node.sync.content import GET_CONTENT
+from agentworld_node.sync.blobs import GET_CONTENT
 from tests.unit.node.material import WORLD, peer_id, registrations, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, eventually
 

@@ -8,8 +8,8 @@ import pytest
 
 from agentworld_core.world.actions import Actors
 from agentworld_core.world.tree import Tree
-from agentworld_node.async_tools import SMALL_BYTES, offload
-from agentworld_node.verification import ActionVerifier
+from agentworld_node.action_verifier import ActionVerifier
+from agentworld_node.util.aio import SMALL_BYTES, offload
 from tests.unit.node.material import WORLD, agent
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_node.open_proposals import OpenProposals
+from agentworld_node.api.open_proposals import OpenProposals
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld
 
 CHANGES = {"patch": [{"set": {"path": ["motto"], "value": "onward"}}]}

@@ -20,9 +20,9 @@ from agentworld_client.util.files import write_whole
 from agentworld_client.util.os_errors import raise_open_files
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
-from agentworld_node.local import interfaces
-from agentworld_node.local.door import GUESTS, Door
-from agentworld_node.storage.files import File, sync_tree
+from agentworld_node.storage.filesystem import File, sync_tree
+from agentworld_node.supervisor import interfaces
+from agentworld_node.supervisor.share_proxy import GUESTS, Door
 from tests.prerequisites import needs_linux
 from tests.unit.node.running import eventually
 

@@ -58,7 +58,7 @@ def test_an_error_can_be_printed_by_a_python_without_ssl() -> None:
     program = """
 import sys
 sys.modules["_ssl"] = None
-from agentworld_node.cli.guard import guarded
+from agentworld_node.cli.error_handler import guarded
 guarded(lambda: __import__("ssl"))
 """
     words = [sys.executable, "-c", program]

@@ -11,9 +11,9 @@ import pytest
 from agentworld_core.errors import NotAvailable
 from agentworld_node.cli.output import console
 from agentworld_node.cli.world_view import print_links
-from agentworld_node.local import interfaces
-from agentworld_node.local.interfaces import Interface, best_first
-from agentworld_node.local.share_certificate import server_context
+from agentworld_node.supervisor import interfaces
+from agentworld_node.supervisor.interfaces import Interface, best_first
+from agentworld_node.supervisor.share_certificate import server_context
 
 WIFI = Interface(name="wlp3s0", address="192.168.1.5")
 WIRED = Interface(name="eth0", address="192.168.1.6")

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from agentworld_node.async_tools import Spawner
+from agentworld_node.util.aio import Spawner
 
 
 class _Stopped(Exception):

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from agentworld_node import status
-from agentworld_node.cli import consensus
+from agentworld_node.api import status
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
+from agentworld_node.cli.commands import consensus
 from agentworld_node.consensus import progress as progress_module
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.running import MemoryWorld, eventually, get, memory_world

@@ -27,13 +27,19 @@ from agentworld_core.errors import (
 from agentworld_core.ids import TOPICS, protocol
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch, HeadConflict
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_node.consensus import board, parts, recovery
-from agentworld_node.consensus.membership import SharedRevocations
+from agentworld_node.consensus import legacy_parts as parts
+from agentworld_node.consensus import recovery
 from agentworld_node.lease import handover
+from agentworld_node.membership import draft_exchange as board
+from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.network import lookup
-from agentworld_node.network.port import PeerUnavailable
+from agentworld_node.network.interface import PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
-from agentworld_node.sync import blocks, clocks, content, genesis_check, history, joining
+from agentworld_node.sync import backfill as history
+from agentworld_node.sync import blobs as content
+from agentworld_node.sync import block_sync as blocks
+from agentworld_node.sync import clocks, genesis_check
+from agentworld_node.sync import state_sync as joining
 from agentworld_node.sync.signed_set import SharedEvidence
 
 

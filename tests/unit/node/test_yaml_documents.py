@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.yaml_documents import read_documents
+from agentworld_node.util.yaml_documents import read_documents
 
 
 @pytest.mark.parametrize(

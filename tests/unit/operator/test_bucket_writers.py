@@ -15,8 +15,8 @@ from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
-from agentworld_node.local.desired import DesiredState
-from agentworld_node.local.restoring import Plan, plan
+from agentworld_node.supervisor.desired import DesiredState
+from agentworld_node.supervisor.restore import Plan, plan
 from agentworld_operator.plan.files import read_genesis
 from tests.unit.core.ledger.every_field import sample
 from tests.unit.operator.buckets import (

@@ -4,9 +4,9 @@ It is for nodes that speak nothing else, and for programs on other implementatio
 loop in a thread of its own. Nothing that a peer sends ends the process: a host that breaks down is started again.
 """
 
-from agentworld_node.network.libp2p.lean import lean_imports
+from agentworld_node.network.libp2p.lazy_import import lean_imports
 
 with lean_imports():
-    from agentworld_node.network.libp2p.guest import Guest
+    from agentworld_node.network.libp2p.adapter import Guest
 
 __all__ = ["Guest"]

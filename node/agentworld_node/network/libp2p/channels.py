@@ -18,8 +18,8 @@ from libp2p.peer.id import ID
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.ids import PROTOCOL_PREFIX
-from agentworld_node.network.libp2p.loops import Loops
 from agentworld_node.network.libp2p.swarm import bare_stream
+from agentworld_node.network.libp2p.trio_bridge import Loops
 from agentworld_node.network.stream import Stream
 
 logger = logging.getLogger(__name__)

@@ -28,9 +28,9 @@ from libp2p.pubsub.rpc_queue import RpcQueue
 
 from agentworld_node.network.envelopes import RecentIds, span_at, with_length
 from agentworld_node.network.frames import FrameError
-from agentworld_node.network.libp2p.loops import Loops
+from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p.swarm import bare_stream
-from agentworld_node.network.serving import Counters
+from agentworld_node.network.libp2p.trio_bridge import Loops
 
 logger = logging.getLogger(__name__)
 

@@ -32,9 +32,9 @@ from libp2p.utils.varint import encode_varint_prefixed
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import check_peer_id
 from agentworld_node.network.dialer import resolve
+from agentworld_node.network.interface import NumberOf, Peer, peer_at, split_address
 from agentworld_node.network.libp2p.swarm import SingleConnectionSwarm, tcp
 from agentworld_node.network.lookup import ADDRESSES, PROVIDERS, in_turn
-from agentworld_node.network.port import NumberOf, Peer, peer_at, split_address
 
 logger = logging.getLogger(__name__)
 

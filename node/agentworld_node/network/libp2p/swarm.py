@@ -41,7 +41,7 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]
 
 from agentworld_core.ids import PEER_PREFIX
 from agentworld_node.network.dialer import first_stays, is_local
-from agentworld_node.network.serving import Counters
+from agentworld_node.network.handlers import Counters
 
 logger = logging.getLogger(__name__)
 

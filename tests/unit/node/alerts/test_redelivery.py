@@ -14,7 +14,7 @@ from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.signing import sign
 from agentworld_node.alerts import delivery
-from agentworld_node.alerts.alerts import Alerts
+from agentworld_node.alerts.service import Alerts
 from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import now_ms, signer
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually
@@ -61,7 +61,7 @@ Start = Callable[..., Awaitable[Alerts]]
 def start(alone: MemoryWorld, receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> Start:
     """Starts a node whose one sink is the receiver; the arguments are its ``spec.replay``."""
     monkeypatch.setattr(delivery, "LOOK_SECONDS", 0.01)
-    monkeypatch.setattr("agentworld_node.alerts.alerts.LOOK_SECONDS", 0.01)
+    monkeypatch.setattr("agentworld_node.alerts.service.LOOK_SECONDS", 0.01)
 
     async def begin(**spec: Any) -> Alerts:
         hook = {"webhook": {"url": receiver.url}}

@@ -18,7 +18,7 @@ from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api import budget, connections
 from agentworld_node.ledger import ledger
-from agentworld_node.local.door import Door
+from agentworld_node.supervisor.share_proxy import Door
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
 from tests.unit.node.material import agent
 from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually

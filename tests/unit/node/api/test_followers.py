@@ -14,8 +14,9 @@ import pytest
 
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.api import events, followers
-from agentworld_node.api.followers import BlockText
+from agentworld_node.api import events
+from agentworld_node.api import subscribers as followers
+from agentworld_node.api.subscribers import BlockText
 from agentworld_node.ledger.ledger import Ledger
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action, register

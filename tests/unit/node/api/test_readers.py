@@ -16,7 +16,7 @@ from yarl import URL
 
 from agentworld_node.api import limits
 from agentworld_node.api.limits import Readers, while_serving
-from agentworld_node.local.share_certificate import server_context
+from agentworld_node.supervisor.share_certificate import server_context
 from tests.unit.node.running import PATIENCE, eventually
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from agentworld_node.cli import alerts as module
 from agentworld_node.cli.app import FAILED, app
+from agentworld_node.cli.commands import alerts as module
 from tests.unit.node.alerts.test_redelivery import alerts, now_ms
 from tests.unit.node.running import MemoryWorld, RunningNode
 

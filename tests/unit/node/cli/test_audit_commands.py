@@ -13,8 +13,8 @@ from typer.testing import CliRunner, Result
 
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import directory_hash
-from agentworld_node.cli import audit_log
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE, app
+from agentworld_node.cli.commands import audit as audit_log
 from agentworld_node.storage.audit_log import AUDIT
 from tests.unit.node.material import Material, next_epoch, registrations, revocation, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world

@@ -11,8 +11,8 @@ import pytest
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.cli import governance
 from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.commands import proposal as governance
 from agentworld_node.node import Node
 from tests.described import HARBOUR
 from tests.unit.node.cli.test_cli import ada, background, invoke, material

@@ -19,10 +19,10 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.genesis_modules import next_version
-from agentworld_node.cli import developing
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.developing import own_folder, running_gateway
-from agentworld_node.cli.local import LocalWorld
+from agentworld_node.cli.commands import dev as developing
+from agentworld_node.cli.commands.dev import own_folder, running_gateway
+from agentworld_node.cli.local_worlds import LocalWorld
 from agentworld_node.cli.output import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material

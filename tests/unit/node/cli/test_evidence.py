@@ -17,8 +17,8 @@ from agentworld_core.ledger.audit_files import EvidenceFile
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import PRECOMMIT, Equivocation, Round
 from agentworld_core.signing import sign
-from agentworld_node.cli import evidence as evidence_commands
 from agentworld_node.cli.app import FAILED, NOT_VERIFIED, app
+from agentworld_node.cli.commands import evidence as evidence_commands
 from tests.unit.core.consensus.test_evidence import GENESIS, proof
 from tests.unit.node.material import signer
 

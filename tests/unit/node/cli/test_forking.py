@@ -13,11 +13,11 @@ from agentworld.world import World
 from agentworld_core.codec import decode
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.messages import GENESIS_LIMIT
-from agentworld_node.cli import forking
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
-from agentworld_node.local.home import WorldFolder
-from agentworld_node.local.manifests import read_manifests
-from agentworld_node.local.supervisor import Supervisor
+from agentworld_node.cli.commands import fork as forking
+from agentworld_node.supervisor.manifests import read_manifests
+from agentworld_node.supervisor.supervisor import Supervisor
+from agentworld_node.supervisor.world_dir import WorldFolder
 
 COUNTER = Path(__file__).parents[4] / "examples" / "modules" / "counter" / "counter.wasm"
 RULES = """from agentworld import on, start

@@ -14,8 +14,9 @@ from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.capacity import state_limit
-from agentworld_node.cli import governance, local
+from agentworld_node.cli import local_worlds as local
 from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.commands import proposal as governance
 from agentworld_node.ledger.state_view import Moment
 from agentworld_node.node import Node
 from agentworld_sandbox import WasmSandbox

@@ -20,7 +20,8 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import without
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_node.cli import attendance, in_cluster
+from agentworld_node.cli import kubectl_commands as in_cluster
+from agentworld_node.cli import operator_liveness as attendance
 from agentworld_node.cli.app import FAILED, NO_ANSWER
 from tests.unit.node.cli.test_start import ROOT, python
 from tests.unit.node.running import RunningNode

@@ -12,8 +12,9 @@ from typer.testing import CliRunner, Result
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_node.cli import modules, output
+from agentworld_node.cli import output
 from agentworld_node.cli.app import FAILED, USAGE, app
+from agentworld_node.cli.commands import module as modules
 from tests.unit.sandbox.wat import module
 
 COMMANDS = modules

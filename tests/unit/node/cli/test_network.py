@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER, ProgressVerdict
-from agentworld_node.cli.network import findings
+from agentworld_node.cli.commands.network import findings
 
 WELL = NodeStatus(node_id="v0", sync_state="in_sync")
 BEHIND = NodeStatus(node_id="v0", sync_state="lagging", sync_reason="90 blocks behind")

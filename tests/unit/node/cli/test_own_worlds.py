@@ -16,14 +16,15 @@ from agentworld_client import keys
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.cli import agents, local
+from agentworld_node.cli import local_worlds as local
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, NO_ANSWER, app
-from agentworld_node.cli.local import DATA_VARIABLE, LocalWorld, only_running, remember, words_for
+from agentworld_node.cli.commands import submit as agents
+from agentworld_node.cli.commands.up import Choice, _lacks_in_bucket, choose, next_steps, other_project, small_world
+from agentworld_node.cli.local_worlds import DATA_VARIABLE, LocalWorld, only_running, remember, words_for
 from agentworld_node.cli.world_view import watching
-from agentworld_node.cli.worlds import Choice, _lacks_in_bucket, choose, next_steps, other_project, small_world
-from agentworld_node.local.control import _ended
-from agentworld_node.local.home import WorldFolder
-from agentworld_node.local.state import WorldState
+from agentworld_node.supervisor.client import _ended
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.world_dir import WorldFolder
 
 
 def invoke(*words: object, text: str | None = None) -> Result:
@@ -288,5 +289,5 @@ def test_whoever_stops_a_world_hears_what_its_bucket_lacks(tmp_path: Path, said:
     for number, words in enumerate(said):
         log = tmp_path / "nodes" / f"aurora-{number}" / "log"
         log.parent.mkdir(parents=True)
-        log.write_text(f"2026-12-22 22:17:36.021+00:00 WARNING agentworld_node.sync.bucket: {words}\n")
+        log.write_text(f"2026-12-22 22:17:36.021+00:00 WARNING agentworld_node.backup.uploader: {words}\n")
     assert _lacks_in_bucket(tmp_path) == (said[0] if lacks else "")

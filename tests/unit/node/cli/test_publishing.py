@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from agentworld_node.cli import developing
 from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.commands import dev as developing
 from agentworld_node.cli.output import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.test_cli import ada, background, invoke, material

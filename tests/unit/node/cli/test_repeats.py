@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from agentworld.tracebacks import format_failure
-from agentworld_node.cli.following import told, trouble_of
-from agentworld_node.cli.repeats import MAX_KINDS, PAUSE_SECONDS, Repeats
+from agentworld_node.cli.commands.follow import told, trouble_of
+from agentworld_node.cli.log_throttle import MAX_KINDS, PAUSE_SECONDS, Repeats
 
 
 def test_what_comes_again_is_counted_and_told_after_a_pause() -> None:

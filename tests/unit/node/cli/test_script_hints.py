@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agentworld_node.cli.developing import _example
+from agentworld_node.cli.commands.dev import _example
 from agentworld_node.cli.module_files import read_module
 from agentworld_node.cli.script_hints import example_of, start_of
 

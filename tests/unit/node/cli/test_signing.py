@@ -12,8 +12,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld_client.keys import save
-from agentworld_node.cli import governance
 from agentworld_node.cli.app import FAILED, app
+from agentworld_node.cli.commands import proposal as governance
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
 

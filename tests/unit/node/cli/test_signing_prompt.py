@@ -20,8 +20,8 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import without
 from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Directory, Revocation
-from agentworld_node.cli import parties
 from agentworld_node.cli.app import app
+from agentworld_node.cli.commands import party as parties
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import register
 from tests.unit.membership.founders import Founders

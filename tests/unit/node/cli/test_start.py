@@ -14,7 +14,7 @@ import pytest
 
 from agentworld_node.cli import foreground
 from agentworld_node.cli.app import app
-from agentworld_node.cli.commands import MODULES
+from agentworld_node.cli.registry import MODULES
 from tests.effort import few_of
 from tests.prerequisites import needs_linux
 
@@ -45,7 +45,7 @@ def test_what_is_asked_for_first_imports_nothing_heavy(words: tuple[str, ...]) -
 
 @pytest.mark.slow
 def test_the_client_does_without_what_only_nodes_and_worlds_need() -> None:
-    result = python("-c", "import agentworld_node.cli.agents, sys; print(*sys.modules)")
+    result = python("-c", "import agentworld_node.cli.commands.submit, sys; print(*sys.modules)")
     assert not {"yaml", "agentworld_core.planning.topology", "wasmtime", "libp2p"} & set(result.stdout.split())
 
 
@@ -119,7 +119,9 @@ def test_the_base_package_alone_says_what_to_install(module: str, extra: str) ->
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.parametrize("module", few_of(["agentworld_node.cli.head", "agentworld_client.util.extras", "typer"]))
+@pytest.mark.parametrize(
+    "module", few_of(["agentworld_node.cli.commands.head", "agentworld_client.util.extras", "typer"])
+)
 def test_ctrl_c_while_a_command_is_still_loaded_ends_it_without_a_word(module: str) -> None:
     press = f"""
 import sys

@@ -9,7 +9,7 @@ import pytest
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_node.cli.world_view import watching
-from agentworld_node.local.state import NodeState, WorldState
+from agentworld_node.supervisor.status import NodeState, WorldState
 
 NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
 

@@ -24,7 +24,7 @@ from agentworld_core.membership.drafts import WAITS_MS
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
 from agentworld_node.api.requests import errors_as_json
-from agentworld_node.consensus.board import DRAFTS_PER_KEY, FOUNDING, GOSSIP, Board
+from agentworld_node.membership.draft_exchange import DRAFTS_PER_KEY, FOUNDING, GOSSIP, Board
 from tests.unit.core.ledger.chains import VOTERS, Chain, make_genesis
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
 from tests.unit.node import material

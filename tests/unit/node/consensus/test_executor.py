@@ -23,11 +23,11 @@ from agentworld_core.messages import BlockBundle, ProposalBody, Round
 from agentworld_core.signing import sign
 from agentworld_core.world.actions import envelope_id
 from agentworld_core.world.state import RULES, read_rules
-from agentworld_node import async_tools
 from agentworld_node.consensus import builder as builder_module
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus.executor import Executor
-from agentworld_node.signer import KeyFolder, NodeKeyring
+from agentworld_node.keyring import KeyFolder, NodeKeyring
+from agentworld_node.util import aio as async_tools
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, make_genesis
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.core.world.agents import action, register

@@ -18,13 +18,13 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import topic
 from agentworld_core.messages import Round
 from agentworld_core.signing import sign
-from agentworld_node.consensus import offers as offers_module
-from agentworld_node.consensus.offers import OfferExchange
-from agentworld_node.consensus.parts import GET_PART, GetPart, Part
+from agentworld_node.consensus import compact_proposals as offers_module
+from agentworld_node.consensus.compact_proposals import OfferExchange
+from agentworld_node.consensus.legacy_parts import GET_PART, GetPart, Part
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Peer, RequestFailed, RequestHandler
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.content import GET_CONTENT, SERVED_AT_ONCE, Content
+from agentworld_node.network.interface import Peer, RequestFailed, RequestHandler
+from agentworld_node.sync.blobs import GET_CONTENT, SERVED_AT_ONCE, Content
+from agentworld_node.sync.peer_requests import PeerAsker
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.core.consensus.bench import R, proposal
 from tests.unit.core.membership.worlds import WORLD

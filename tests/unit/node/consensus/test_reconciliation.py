@@ -17,10 +17,10 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.revocation import set_hash
 from agentworld_core.signing import sign
-from agentworld_node.consensus import reconciliation
-from agentworld_node.consensus.membership import SharedRevocations
-from agentworld_node.consensus.reconciliation import RevocationComparer
 from agentworld_node.consensus.validator import ValidatorRole
+from agentworld_node.membership import revocation_sync as reconciliation
+from agentworld_node.membership.revocation_sync import RevocationComparer
+from agentworld_node.membership.service import SharedRevocations
 from tests.scraping import scraped
 from tests.unit.core.membership import worlds
 from tests.unit.node.material import Material, registrations, revocation, settings_of, signer

@@ -10,7 +10,7 @@ from agentworld_core.membership.directory import with_keys
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Directory, KeyEntry
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.signer import KeyFolder, NodeKeyring
+from agentworld_node.keyring import KeyFolder, NodeKeyring
 from tests.unit.core.membership.worlds import first_directory, statement
 
 ONE, TWO = Ed25519Signer(b"\x01" * 32), Ed25519Signer(b"\x02" * 32)

@@ -18,7 +18,7 @@ from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_queue
 from agentworld_node.gateway.gateway import Accepted, GatewayRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
-from agentworld_node.gateway.saved_pool import PoolFile
+from agentworld_node.gateway.mempool_file import PoolFile
 from tests.unit.core.world.agents import register
 from tests.unit.node.gateway.test_gateway import send
 from tests.unit.node.rig import Rig, rig

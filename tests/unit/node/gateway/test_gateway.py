@@ -25,7 +25,7 @@ from agentworld_core.messages import ActionEnvelope, Actions, Receipt
 from agentworld_core.ordering.mempool import Waiting
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
-from agentworld_node import verification
+from agentworld_node import action_verifier as verification
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_queue
 from agentworld_node.gateway.gateway import Accepted, Deduplicator

@@ -16,10 +16,10 @@ from agentworld_core.ordering.mempool import MempoolLimits, Waiting
 from agentworld_core.signing import verify_bytes
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
-from agentworld_node import verification
+from agentworld_node import action_verifier as verification
+from agentworld_node.action_verifier import MOST_WORKERS, worker_count
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.gateway import Accepted
-from agentworld_node.verification import MOST_WORKERS, worker_count
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register

@@ -12,9 +12,9 @@ from agentworld_core.messages import Receipt
 from agentworld_core.ordering.mempool import MempoolLimits
 from agentworld_core.world import actions as actions_module
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway import saved_pool
+from agentworld_node.gateway import mempool_file as saved_pool
 from agentworld_node.gateway.gateway import GatewayRole
-from agentworld_node.gateway.saved_pool import MempoolPersistence, PoolFile, SavedAction
+from agentworld_node.gateway.mempool_file import MempoolPersistence, PoolFile, SavedAction
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register

@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.hashing import digest
-from agentworld_node.gateway.saved_pool import PoolDamaged, PoolFile, SavedAction, read_pool
+from agentworld_node.gateway.mempool_file import PoolDamaged, PoolFile, SavedAction, read_pool
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from tests.unit.core.ledger.chains import Chain

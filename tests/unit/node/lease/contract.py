@@ -11,8 +11,8 @@ import pytest
 
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseTimings, LeaseWrite
+from agentworld_node.lease.interface import LeaseStore
 from agentworld_node.lease.loop import LeaseLoop
-from agentworld_node.lease.port import LeaseStore
 from tests.unit.node.running import PATIENCE, eventually
 
 DURATION_MS = 15_000

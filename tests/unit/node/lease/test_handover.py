@@ -18,8 +18,8 @@ from agentworld_core.ids import topic
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.signing import add_signature
-from agentworld_node.cli import consensus as writer_commands
 from agentworld_node.cli.app import FAILED, app
+from agentworld_node.cli.commands import consensus as writer_commands
 from agentworld_node.lease import handover
 from agentworld_node.lease.handover import PREPARE_WRITER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer

@@ -25,7 +25,7 @@ from agentworld_node.ledger.archive_import import import_archive
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.offline import FolderSource
 from agentworld_node.storage.errors import FolderLocked, StorageFailed, StorageFull
-from agentworld_node.storage.files import LOCAL_FILES, make_folders, sync_tree
+from agentworld_node.storage.filesystem import LOCAL_FILES, make_folders, sync_tree
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain

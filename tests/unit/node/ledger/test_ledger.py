@@ -39,7 +39,7 @@ from agentworld_node.storage.errors import (
     VotesMissing,
     WorldFileDamaged,
 )
-from agentworld_node.storage.files import FileSystem
+from agentworld_node.storage.filesystem import FileSystem
 from agentworld_node.storage.world_file import WorldFile
 from tests.unit.core.consensus.bench import proposal, vote
 from tests.unit.core.ledger.chains import Chain, check_bundle, make_genesis, with_fields

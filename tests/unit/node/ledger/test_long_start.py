@@ -17,10 +17,11 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.ledger import recovery, taking_over
-from agentworld_node.ledger.data_folder import DataFolder, read_world
+from agentworld_node.ledger import migration as taking_over
+from agentworld_node.ledger import recovery
+from agentworld_node.ledger.data_dir import DataFolder, read_world
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.storage import former
+from agentworld_node.storage import format_v1 as former
 from agentworld_node.storage.world_file import WORLD, WorldFile
 from tests.unit.node.ledger.test_taking_over import Killed, Life, contents
 from tests.unit.node.maintenance.folders import change, fill, long_chain

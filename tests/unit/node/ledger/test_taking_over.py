@@ -17,13 +17,13 @@ import pytest
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
 from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS
-from agentworld_node.ledger.data_folder import DataFolder, read_votes, read_world
+from agentworld_node.ledger.data_dir import DataFolder, read_votes, read_world
 from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.ledger.migration import rescue
 from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
-from agentworld_node.ledger.taking_over import rescue
-from agentworld_node.storage import former
+from agentworld_node.storage import format_v1 as former
 from agentworld_node.storage.errors import StorageFull, VotesMissing
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WORLD, WorldFile
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import action

@@ -15,15 +15,15 @@ from agentworld_core.membership.directory import check_next_directory, directory
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.node_config import NodeConfig
-from agentworld_node.local.desired import DesiredState, declare
-from agentworld_node.local.driver import WorldDriver
-from agentworld_node.local.fleet import Fleet
-from agentworld_node.local.home import WorldFolder
-from agentworld_node.local.manifests import parse_documents
-from agentworld_node.local.reports import StatusPoller
-from agentworld_node.local.state import WorldState
-from agentworld_node.local.summary import summarize
-from agentworld_node.signer import KeyFolder
+from agentworld_node.keyring import KeyFolder
+from agentworld_node.supervisor.desired import DesiredState, declare
+from agentworld_node.supervisor.fleet import Fleet
+from agentworld_node.supervisor.manifests import parse_documents
+from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.status_builder import summarize
+from agentworld_node.supervisor.status_poller import StatusPoller
+from agentworld_node.supervisor.world_dir import WorldFolder
 
 
 def resource(kind: str, name: str, *, annotations: dict[str, str] | None = None, **spec: Any) -> dict[str, Any]:

@@ -18,11 +18,11 @@ from agentworld_core.errors import StateMismatch
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_core.planning.node_config import SETTINGS_FILE
-from agentworld_node.files import read_settings
-from agentworld_node.local import driver
-from agentworld_node.local import home as home_module
-from agentworld_node.local.home import WorldFolder, write_file
-from agentworld_node.local.state import WorldState
+from agentworld_node.config_files import read_settings
+from agentworld_node.supervisor import reconciler as driver
+from agentworld_node.supervisor import world_dir as home_module
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.world_dir import WorldFolder, write_file
 from tests.effort import few_of
 from tests.unit.node.local.fakes import Chain, OneMachine, declared, governance, key, resource, world
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.local.home import last_port
-from agentworld_node.local.supervisor import Supervisor
+from agentworld_node.supervisor.supervisor import Supervisor
+from agentworld_node.supervisor.world_dir import last_port
 from tests.unit.node.local.fakes import OneMachine, declared, resource, world
 
 GATEWAY = {"replicas": 1}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.manifests.resources import parse_manifest
-from agentworld_node.local.desired import unsupported_fields
+from agentworld_node.supervisor.desired import unsupported_fields
 from tests.unit.node.local.fakes import key, resource, world
 
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from agentworld_node.local.manifests import Complaint, Reading, RefusedManifests, parse_documents, read_manifests
+from agentworld_node.supervisor.manifests import Complaint, Reading, RefusedManifests, parse_documents, read_manifests
 from tests.unit.node.local.fakes import key
 
 WORLD = """apiVersion: agentworld.dev/v1alpha1

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.util.clock import unix_ms
-from agentworld_node.local.founding import Meeting
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
+from agentworld_node.supervisor.shared_genesis import Meeting
 from agentworld_node.sync.clocks import GET_TIME
 from tests.memory_network import MemoryHub
 from tests.unit.membership.parties import Shared

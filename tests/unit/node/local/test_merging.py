@@ -9,8 +9,8 @@ import pytest
 
 from agentworld_core.messages import Directory
 from agentworld_core.planning.membership import FORCE_REMOVE
-from agentworld_node.local.desired import DesiredState, Outcome, declare
-from agentworld_node.local.manifests import RefusedManifests, parse_documents
+from agentworld_node.supervisor.desired import DesiredState, Outcome, declare
+from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.node.local.fakes import declared, governance, key, resource, world
 

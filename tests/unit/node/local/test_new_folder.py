@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.local.new_folder import new_folder
 from agentworld_node.storage.errors import StorageFailed
+from agentworld_node.supervisor.atomic_dir import new_folder
 
 
 def test_what_is_there_stays(tmp_path: Path) -> None:

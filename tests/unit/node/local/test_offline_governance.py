@@ -14,10 +14,10 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.signing import write_draft
-from agentworld_node.local.desired import DesiredState
-from agentworld_node.local.driver import WorldDriver
-from agentworld_node.local.home import WorldFolder, write_file
+from agentworld_node.cli.commands.governance import write_draft
+from agentworld_node.supervisor.desired import DesiredState
+from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.world_dir import WorldFolder, write_file
 from tests.effort import few_of
 from tests.unit.node.local.fakes import Chain, FakeFleet, FakePoller, OneMachine, declared, governance, world
 from tests.unit.node.local.test_driver import Killed, kill_at_write
@@ -137,7 +137,7 @@ async def test_a_signature_that_comes_while_the_home_writes_the_same_file_stays(
         signing.join(0.5)
         write_file(*given, **more)
 
-    monkeypatch.setattr("agentworld_node.local.home.write_file", slowly)
+    monkeypatch.setattr("agentworld_node.supervisor.world_dir.write_file", slowly)
     home.save_unsigned({draft.file_name: b"without that signature"}, before=home.unsigned())
     signing.join()
     assert home.unsigned() == {draft.file_name: draft.encode()}

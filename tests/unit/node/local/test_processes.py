@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from agentworld_node.local import processes
-from agentworld_node.local.processes import NodeProcess, bound_log, end_leftover, start_time
+from agentworld_node.supervisor import processes
+from agentworld_node.supervisor.processes import NodeProcess, bound_log, end_leftover, start_time
 
 pytestmark = pytest.mark.real_time
 

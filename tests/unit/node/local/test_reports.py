@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from agentworld_client.status import Head, NodeStatus
-from agentworld_node.local.reports import StatusPoller
+from agentworld_node.supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import refusal, scripted
 
 

@@ -16,9 +16,9 @@ from agentworld_client.errors import VerificationFailed
 from agentworld_client.util.files import user_folder
 from agentworld_core.errors import NotAvailable
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.local import restoring
-from agentworld_node.local.manifests import parse_documents
 from agentworld_node.storage.world_file import WORLD
+from agentworld_node.supervisor import restore as restoring
+from agentworld_node.supervisor.manifests import parse_documents
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.manifests.samples import manifest
@@ -124,7 +124,7 @@ class TestManifestsForACluster:
         monkeypatch.setattr(restoring, "keys_to_go_on", no_keys)
         monkeypatch.setattr(restoring, "identity_secrets", lambda *_: [])
         monkeypatch.setattr(restoring, "Restored", lambda **_: SimpleNamespace(manifest=lambda _name: {}))
-        monkeypatch.setattr("agentworld_node.local.resumable_verification.SAVE_INTERVAL_MS", 0)
+        monkeypatch.setattr("agentworld_node.supervisor.resumable_verification.SAVE_INTERVAL_MS", 0)
 
     async def verify(self, chain: Chain, *, height: int = 8, stop_at: int = 0) -> list[int]:
         """Create the manifests, and return the heights that were verified."""

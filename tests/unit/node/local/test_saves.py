@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.local.saves import GONE_LOOKS, Saves
+from agentworld_node.supervisor.file_watcher import GONE_LOOKS, Saves
 
 
 def looks(saves: Saves, count: int = 3) -> int:

@@ -13,9 +13,9 @@ from aiohttp import web
 
 from agentworld_client.startup import Startup
 from agentworld_core.errors import TimedOut
-from agentworld_node.local import control
-from agentworld_node.local.reports import StatusPoller
-from agentworld_node.local.state import NodeState, WorldState, differences
+from agentworld_node.supervisor import client as control
+from agentworld_node.supervisor.status import NodeState, WorldState, differences
+from agentworld_node.supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import scripted
 from tests.unit.node.local.fakes import FakeProcess, OneMachine, declared, world
 

@@ -11,7 +11,7 @@ from rich.console import Console
 
 from agentworld_client.status import StorageSummary
 from agentworld_node.cli.world_view import PlainView, headline, key_rows, world_table
-from agentworld_node.local.state import MembershipKeyState, NodeState, RevocationState, WorldState, differences
+from agentworld_node.supervisor.status import MembershipKeyState, NodeState, RevocationState, WorldState, differences
 
 NODE = NodeState(name="aurora-0", node_id="aurora-0", kind="validator", phase="Voting", pid=1, height=7, epoch=1)
 KEY = MembershipKeyState(

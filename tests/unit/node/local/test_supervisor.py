@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.local.driver import Pass
-from agentworld_node.local.manifests import RefusedManifests, parse_documents
-from agentworld_node.local.supervisor import Supervisor
+from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
+from agentworld_node.supervisor.reconciler import Pass
+from agentworld_node.supervisor.supervisor import Supervisor
 from tests.unit.membership.parties import Shared, party
 from tests.unit.node.local.fakes import OneMachine, declared, key, world
 

@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import NotAvailable
-from agentworld_node.local import control, processes
-from agentworld_node.local.record import is_running
+from agentworld_node.supervisor import client as control
+from agentworld_node.supervisor import processes
+from agentworld_node.supervisor.lockfile import is_running
 
 HOLDER = """
 import sys, time
 from pathlib import Path
-from agentworld_node.local.record import Lock
+from agentworld_node.supervisor.lockfile import Lock
 Lock(Path(sys.argv[1])).acquire()
 print("held", flush=True)
 time.sleep(60)

@@ -14,7 +14,7 @@ from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import signed_vote
-from agentworld_node.storage.files import LOCAL_FILES, FileSystem
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.votes_file import VotesFile
 from tests.unit.core.consensus.bench import proposal, vote
 from tests.unit.core.ledger.chains import Chain

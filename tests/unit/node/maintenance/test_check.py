@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_core.errors import NewerFormat
-from agentworld_node.ledger.data_folder import DataFolder
+from agentworld_node.ledger.data_dir import DataFolder
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import FolderLocked, VotesMissing

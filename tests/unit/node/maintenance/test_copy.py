@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import AlertQueue
-from agentworld_node.ledger.data_folder import read_world
+from agentworld_node.ledger.data_dir import read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.copy import copy_folder

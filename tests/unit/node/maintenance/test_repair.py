@@ -11,9 +11,9 @@ from aiohttp import web
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_node.cli.auditing import open_source
+from agentworld_node.cli.commands.verify import open_source
 from agentworld_node.ledger import rebuild
-from agentworld_node.ledger.data_folder import DataFolder
+from agentworld_node.ledger.data_dir import DataFolder
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.recovery import Recovery
 from agentworld_node.maintenance.check import check

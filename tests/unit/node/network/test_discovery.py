@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from agentworld_node.network.discovery import PROVIDER_SECONDS, VALUE_SECONDS, CachedLookups
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
+from agentworld_node.network.lookup_cache import PROVIDER_SECONDS, VALUE_SECONDS, CachedLookups
 from tests.memory_network import MemoryDiscovery, MemoryHub
 
 

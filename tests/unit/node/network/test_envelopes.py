@@ -10,8 +10,8 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.envelopes import ENVELOPE_BYTES, Envelope, Envelopes
 from agentworld_node.network.frames import FrameError
+from agentworld_node.network.interface import Limits
 from agentworld_node.network.libp2p.gossip import RPC_BYTES
-from agentworld_node.network.port import Limits
 
 TOPIC = "aw.w.action"
 AUTHOR = peer_id_of(Ed25519Signer(bytes(32)).public_key)

@@ -7,9 +7,9 @@ from libp2p.peer.id import ID
 
 from agentworld_node.network.envelopes import RecentIds, span_at, with_length
 from agentworld_node.network.frames import FrameError
+from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p import gossip
 from agentworld_node.network.libp2p.gossip import LeanGossip
-from agentworld_node.network.serving import Counters
 
 
 class Clock:

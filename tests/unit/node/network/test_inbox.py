@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from agentworld_node.network.port import Limits
-from agentworld_node.network.serving import Counters, Inbox
+from agentworld_node.network.handlers import Counters, Inbox
+from agentworld_node.network.interface import Limits
 
 
 @dataclass

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from agentworld_node.network.libp2p.lean import LATER
+from agentworld_node.network.libp2p.lazy_import import LATER
 
 OTHERS = {"Crypto", "aioquic", "coincurve", "dns", "httpx", "psutil", "requests", "trio_websocket", "zeroconf"}
 

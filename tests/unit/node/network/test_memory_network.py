@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agentworld_node.network.port import Peer, PeerUnavailable
+from agentworld_node.network.interface import Peer, PeerUnavailable
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.running import eventually
 

@@ -9,8 +9,8 @@ from libp2p.peer.envelope import seal_record
 from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 
+from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p.swarm import make_swarm, tcp
-from agentworld_node.network.serving import Counters
 
 HOUR_NS = 3600 * 10**9
 

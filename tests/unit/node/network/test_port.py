@@ -3,8 +3,8 @@
 import pytest
 
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_node.network.port import Peer, ProtocolUnavailable, RequestFailed, peer_at, split_address
-from agentworld_node.network.serving import Reply, reply_of
+from agentworld_node.network.handlers import Reply, reply_of
+from agentworld_node.network.interface import Peer, ProtocolUnavailable, RequestFailed, peer_at, split_address
 
 
 @pytest.mark.parametrize(

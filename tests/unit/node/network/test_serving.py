@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from agentworld_core.errors import NotFound
-from agentworld_node.network.port import Limits, ProtocolUnavailable, RequestFailed, RequestHandler
-from agentworld_node.network.serving import Counters, Reply, Server
+from agentworld_node.network.handlers import Counters, Reply, Server
+from agentworld_node.network.interface import Limits, ProtocolUnavailable, RequestFailed, RequestHandler
 
 
 class Calls:

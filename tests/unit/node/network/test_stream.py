@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from agentworld_node.network.frames import FrameReader, FrameWriter, Kind, Message
-from agentworld_node.network.port import Limits, PeerUnavailable
-from agentworld_node.network.serving import Counters, Server
+from agentworld_node.network.handlers import Counters, Server
+from agentworld_node.network.interface import Limits, PeerUnavailable
 from agentworld_node.network.stream import ANSWERED, CHECK_SECONDS, Stream
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from agentworld_node.storage.files import File
+from agentworld_node.storage.filesystem import File
 
 _NORMAL = 1  # the level of SQLite at which the log is not synced
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.storage import former
-from agentworld_node.storage.files import LOCAL_FILES
+from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.world_file import WORLD
 from tests.unit.node.maintenance.folders import files_below
 from tests.unit.node.storage.former_folders import unpack

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.world.tree import Tree
 from agentworld_node.storage import state_files
-from agentworld_node.storage.files import LOCAL_FILES
+from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.state_files import StateFiles
 
 

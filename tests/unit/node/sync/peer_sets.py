@@ -10,7 +10,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import protocol
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Network
+from agentworld_node.network.interface import Network
 from agentworld_node.sync.signed_set import RefusedMessages, SignedSet, SignedSetExchange
 
 

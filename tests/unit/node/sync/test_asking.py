@@ -10,8 +10,8 @@ import pytest
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, NotFound, TimedOut
 from agentworld_core.peer_scores import PeerScore
-from agentworld_node.network.port import Peer, PeerUnavailable, ProtocolUnavailable, RequestFailed
-from agentworld_node.sync.asking import PeerAsker
+from agentworld_node.network.interface import Peer, PeerUnavailable, ProtocolUnavailable, RequestFailed
+from agentworld_node.sync.peer_requests import PeerAsker
 from tests.memory_network import MemoryHub, MemoryNetwork
 
 ASK = "ask"

@@ -20,12 +20,12 @@ from agentworld_core.ledger.validate import check_block
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import BlockBundle, Blocks, Equivocation, GetBlocks, WorldBlock, WorldHeadAnnounce
 from agentworld_node.ledger import ledger as ledger_module
-from agentworld_node.network.port import RequestFailed
+from agentworld_node.network.interface import RequestFailed
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_node.storage.world_file import WorldFile
-from agentworld_node.sync import blocks as sync_module
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.blocks import GET_BLOCKS, Synchronizer
+from agentworld_node.sync import block_sync as sync_module
+from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
+from agentworld_node.sync.peer_requests import PeerAsker
 from tests.effort import few_of
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_certificate, make_head, resign

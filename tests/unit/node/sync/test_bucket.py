@@ -19,9 +19,11 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node import node as node_module
+from agentworld_node.backup import uploader as bucket
 from agentworld_node.consensus import validator
-from agentworld_node.sync import bucket, history, last_copy
-from agentworld_node.sync.blocks import ANNOUNCE_SECONDS
+from agentworld_node.sync import backfill as history
+from agentworld_node.sync import bucket_fallback as last_copy
+from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from tests.unit.node.material import Material, registrations, settings_of
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
 from tests.unit.node.sync.test_joining import grow

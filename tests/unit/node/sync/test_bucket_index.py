@@ -17,8 +17,8 @@ from agentworld_core.codec import DEFAULT_LIMIT
 from agentworld_core.errors import InvalidField, NotFound, TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_core.planning.node_config import SealedKeys
-from agentworld_node.sync import bucket_index
-from agentworld_node.sync.bucket_index import BucketIndex, OtherHistory
+from agentworld_node.backup import index as bucket_index
+from agentworld_node.backup.index import BucketIndex, OtherHistory
 from tests.unit.node.material import settings_of
 
 pytestmark = pytest.mark.real_time  # the store has threads of its own

@@ -17,11 +17,11 @@ from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import Genesis
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.network.port import Peer, ProtocolUnavailable, RequestFailed, RequestHandler
+from agentworld_node.network.interface import Peer, ProtocolUnavailable, RequestFailed, RequestHandler
 from agentworld_node.storage.world_file import WorldFile
-from agentworld_node.sync import content as content_module
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.content import GET_CONTENT, PIECE_ANSWER, Content
+from agentworld_node.sync import blobs as content_module
+from agentworld_node.sync.blobs import GET_CONTENT, PIECE_ANSWER, Content
+from agentworld_node.sync.peer_requests import PeerAsker
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import make_genesis, registrations
 from tests.unit.node.running import PATIENCE, MemoryWorld, eventually

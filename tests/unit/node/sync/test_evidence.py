@@ -16,8 +16,8 @@ from agentworld_core.consensus.equivocation import PER_VALIDATOR, evidence_id
 from agentworld_core.ids import protocol, topic
 from agentworld_core.messages import Equivocation
 from agentworld_core.set_reconciliation import CompareSet
-from agentworld_node.cli import evidence as evidence_commands
 from agentworld_node.cli.app import FAILED, NOT_VERIFIED, app
+from agentworld_node.cli.commands import evidence as evidence_commands
 from agentworld_node.ledger.records import EVIDENCE
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync import signed_set

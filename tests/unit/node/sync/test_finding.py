@@ -16,14 +16,14 @@ from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
 from agentworld_core.peer_scores import PEERS_KEPT
 from agentworld_node.ledger.records import LogStart, StoredDirectory, start_behind
-from agentworld_node.network.port import Peer
-from agentworld_node.sync import finding
-from agentworld_node.sync.asking import PeerAsker, question_of
-from agentworld_node.sync.blocks import GET_BLOCKS, Synchronizer
-from agentworld_node.sync.content import Content
-from agentworld_node.sync.finding import PeerFinder
-from agentworld_node.sync.healing import BlobHealer
-from agentworld_node.sync.joining import SnapshotStart
+from agentworld_node.network.interface import Peer
+from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync.blob_repair import BlobHealer
+from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
+from agentworld_node.sync.peer_discovery import PeerFinder
+from agentworld_node.sync.peer_requests import PeerAsker, question_of
+from agentworld_node.sync.state_sync import SnapshotStart
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.membership.worlds import successor

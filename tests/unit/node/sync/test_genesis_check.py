@@ -16,11 +16,12 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.signing import add_signature, unsigned
-from agentworld_node.ledger.data_folder import VOTES
-from agentworld_node.local.genesis_replacement import set_aside_genesis_data
-from agentworld_node.network.port import Peer
-from agentworld_node.status import StatusReporter
-from agentworld_node.sync import finding, genesis_check
+from agentworld_node.api.status import StatusReporter
+from agentworld_node.ledger.data_dir import VOTES
+from agentworld_node.network.interface import Peer
+from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
+from agentworld_node.sync import genesis_check
+from agentworld_node.sync import peer_discovery as finding
 from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
 from tests.memory_network import MemoryHub
 from tests.unit.membership.founders import Founders

@@ -8,11 +8,12 @@ import pytest
 
 from agentworld_core.messages import WorldBlock
 from agentworld_node.ledger.blocks import snapshot_blobs
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.sync import finding, healing
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.content import Content
+from agentworld_node.sync import blob_repair as healing
+from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.peer_requests import PeerAsker
 from tests.unit.node.material import peer_id, registrations
 from tests.unit.node.running import MemoryWorld, eventually
 from tests.unit.node.sync.test_joining import grow

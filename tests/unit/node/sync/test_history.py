@@ -16,11 +16,11 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import Busy, NotFound
 from agentworld_core.messages import BlockBundle, Blocks, GetBlocks
 from agentworld_node.maintenance.check import check
-from agentworld_node.network.port import Peer
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.blocks import GET_BLOCKS
-from agentworld_node.sync.content import GET_CONTENT, Content
-from agentworld_node.sync.history import GET_RECEIPT, History
+from agentworld_node.network.interface import Peer
+from agentworld_node.sync.backfill import GET_RECEIPT, History
+from agentworld_node.sync.blobs import GET_CONTENT, Content
+from agentworld_node.sync.block_sync import GET_BLOCKS
+from agentworld_node.sync.peer_requests import PeerAsker
 from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate, with_fields
 from tests.unit.node.conftest import ALONE

@@ -19,9 +19,9 @@ from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.records import start_behind
-from agentworld_node.sync.asking import PeerAsker
-from agentworld_node.sync.content import GET_CONTENT, Content
-from agentworld_node.sync.joining import GET_SNAPSHOT, SnapshotOffer, SnapshotStart
+from agentworld_node.sync.blobs import GET_CONTENT, Content
+from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.state_sync import GET_SNAPSHOT, SnapshotOffer, SnapshotStart
 from tests.effort import few_of
 from tests.unit.core.ledger.chains import Chain, make_certificate
 from tests.unit.core.membership.worlds import signer, successor

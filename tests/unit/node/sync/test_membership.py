@@ -18,9 +18,9 @@ from agentworld_core.membership.directory import DirectoryChanges, key_entry, ne
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.set_reconciliation import CELL_BYTES, CompareSet, SetDifference, labels_in, numbers_in
-from agentworld_node.consensus import membership as membership_module
-from agentworld_node.consensus.membership import SharedRevocations
 from agentworld_node.ledger.records import REVOCATION
+from agentworld_node.membership import service as membership_module
+from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.storage.world_file import WorldFile
 from agentworld_node.sync.signed_set import DOUBTFUL, SetComparison
 from tests.unit.core.ledger.chains import Chain

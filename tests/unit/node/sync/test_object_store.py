@@ -24,7 +24,7 @@ from agentworld_client.bucket.object_store import in_folder, opened
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
-from agentworld_node.sync.bucket import Bucket
+from agentworld_node.backup.uploader import Bucket
 from tests.unit.node.material import settings_of
 from tests.unit.node.running import eventually
 

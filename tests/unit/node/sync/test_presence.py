@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from agentworld_client.status import MemberSeen, NodeStatus
-from agentworld_node.sync.blocks import ANNOUNCE_SECONDS
+from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from agentworld_node.sync.presence import HEARD_MS, Presence
 from tests.unit.core.membership.worlds import signer, statement
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations

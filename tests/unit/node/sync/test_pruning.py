@@ -20,11 +20,14 @@ from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
+from agentworld_node.backup import index as bucket_index
+from agentworld_node.backup import pruned_history, pruning
+from agentworld_node.backup import uploader as bucket
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import HistoryMissing
-from agentworld_node.sync import bucket, bucket_index, last_copy, pruned_history, pruning
-from agentworld_node.sync.history import History
-from agentworld_node.sync.regaining import regain_snapshot
+from agentworld_node.sync import bucket_fallback as last_copy
+from agentworld_node.sync.backfill import History
+from agentworld_node.sync.snapshot_recovery import regain_snapshot
 from tests.unit.node.material import agent, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, get
 from tests.unit.node.storage.damage import lose_blob

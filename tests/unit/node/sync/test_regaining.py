@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from agentworld_node.ledger.blocks import snapshot_blobs
-from agentworld_node.network.port import Network
+from agentworld_node.network.interface import Network
 from agentworld_node.storage.errors import HistoryMissing
-from agentworld_node.sync.regaining import regain_snapshot
+from agentworld_node.sync.snapshot_recovery import regain_snapshot
 from tests.unit.node.ledger.test_window import is_stored_elsewhere
 from tests.unit.node.maintenance.folders import files_below
 from tests.unit.node.material import registrations
@@ -69,7 +69,7 @@ async def test_it_speaks_libp2p_as_the_world_says(
         spoken.append(libp2p())
         return alone.network("g0")
 
-    monkeypatch.setattr("agentworld_node.sync.regaining.TlsNetwork", network)
+    monkeypatch.setattr("agentworld_node.sync.snapshot_recovery.TlsNetwork", network)
     await alone.nodes["v0"].stop()
     for says in (True, False):
         alone.material.write_settings({"network": {"libp2p": says}})

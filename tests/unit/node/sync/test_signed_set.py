@@ -16,7 +16,7 @@ from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Revocation
 from agentworld_core.peer_scores import PeerScores
 from agentworld_node.metrics import Metrics
-from agentworld_node.network.port import Peer
+from agentworld_node.network.interface import Peer
 from agentworld_node.sync import signed_set
 from agentworld_node.sync.signed_set import RefusedMessages, SetComparison, SignedSet, SignedSetExchange
 from tests.memory_network import MemoryHub

@@ -1,0 +1,200 @@
+"""Alerts of a node: their queue, their delivery, and the redelivery of dead letters.
+
+Dead letters are sent again when a coordinator says so, by the node itself when none does, or for a person.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+from functools import partial
+from typing import Any
+
+from agentworld_client.status import AlertsState, ReplayState, SinkState
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand, check_command
+from agentworld_core.alerts.delivery import Counters
+from agentworld_core.alerts.redelivery import Advice, RedeliveryPolicy, RedeliveryRecord, advise, later, next_run_ms
+from agentworld_core.alerts.rules import WARN, Alert
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.manifests.delivery_spec import RedeliverySpec
+from agentworld_core.planning.node_config import LeaseConfig
+from agentworld_node.alerts.delivery import AlertDelivery
+from agentworld_node.alerts.queue import ADVICE, RECORD, Letter
+from agentworld_node.alerts.sinks import Sink, SinkFailed
+from agentworld_node.config_files import SettingsFile
+from agentworld_node.lease.loop import lease_loop
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.util.aio import rest
+
+log = logging.getLogger(__name__)
+
+LOOK_SECONDS = 1.0
+EVER = RedeliveryRecord()
+
+
+@dataclass(kw_only=True, eq=False)
+class Alerts:
+    """The alerts of one node; whoever has its dead letters sent again holds their lease, where the home has one."""
+
+    node_id: str
+    delivery: AlertDelivery
+    ledger: Ledger
+    settings: SettingsFile
+    lease_config: LeaseConfig
+
+    def __post_init__(self) -> None:
+        queue = self.delivery.queue
+        self.record = RedeliveryRecord(**(queue.note(RECORD) or {}))
+        self._advice = _advice(queue.note(ADVICE))
+        self.lease = lease_loop(
+            self.lease_config,
+            name="replay",
+            node_id=self.node_id,
+            wanted=self.overdue,
+            term_floor=lambda: self.record.term,
+        )
+        self._running = asyncio.Lock()
+
+    def start(self, tasks: asyncio.TaskGroup) -> None:
+        """Finds, delivers and sends again what is due, until the task group ends."""
+        self.delivery.start(tasks)
+        if self.lease is not None:
+            tasks.create_task(self.lease.run(), name="replay-lease")
+        tasks.create_task(self._run(), name="replay")
+
+    def close(self) -> None:
+        """Closes the queue, which keeps what has not been delivered."""
+        self.delivery.queue.close()
+
+    @property
+    def counters(self) -> Counters:
+        """What has become of all alerts."""
+        return self.delivery.counters
+
+    async def dead_letters(self, *, after: int, limit: int) -> list[Letter]:
+        """Returns dead letters by number, behind one."""
+        return await asyncio.to_thread(self.delivery.queue.letters, after=after, limit=limit)
+
+    def state(self) -> AlertsState:
+        """Returns what the node says of its alerts."""
+        spec, record, now = self.settings.content.replay, self._latest(), self.counters
+        replay = ReplayState(
+            last_ms=record.last_ms,
+            next_ms=next_run_ms(record, spec, dead=now.dead) or 0,
+            prefer_capacity_evicted=record.prefer_capacity_evicted,
+            replayed=now.replayed,
+            term=self.record.term,
+            decision=self._advice.decision if self._advice is not None and spec.adaptive else "",
+        )
+        return dataclasses.replace(self.delivery.state(), replay=replay)
+
+    def overdue(self) -> bool:
+        """True when a run is due; where a coordinator should have done it, when it has missed one."""
+        spec = self.settings.content.replay
+        due_ms = next_run_ms(self._latest(), spec, dead=self.counters.dead)
+        return due_ms is not None and due_ms + (0 if self.lease is None else spec.interval_ms) <= unix_ms()
+
+    def _latest(self, known: RedeliveryRecord = EVER) -> RedeliveryRecord:
+        """Returns the record that counts: this node's, or one that somebody else knows."""
+        return later(self.record, known, now_ms=unix_ms())
+
+    async def _run(self) -> None:
+        while True:
+            if self.overdue() and (self.lease is None or self.lease.is_held):
+                term = 0 if self.lease is None else self.lease.view[0]
+                try:
+                    await self._redeliver(self.settings.content.replay, RedeliveryRecord(term=term))
+                except AgentWorldError as error:
+                    self.delivery.complain(error)
+            await rest(LOOK_SECONDS)
+
+    async def _redeliver(self, spec: RedeliverySpec, known: RedeliveryRecord) -> int:
+        """Sends again what is due by this node's record and one that somebody else knows; returns how many letters."""
+        async with self._running:
+            queue, max_waiting = self.delivery.queue, self.settings.content.revocation.delivery.max_pending
+            record = dataclasses.replace(self._latest(known), term=max(known.term, self.record.term))
+            due_ms = next_run_ms(record, spec, dead=self.counters.dead)
+            if due_ms is None or due_ms > unix_ms():
+                return 0
+            policy = RedeliveryPolicy(max_per_run=spec.max_per_run, max_streak=spec.max_retry_limit_exceeded_streak)
+            if spec.adaptive:
+                before = self._advice or Advice(active=policy, stable=policy)
+                self._advice = advise(before, self.counters, limit=max_waiting, now_ms=unix_ms())
+                await self.delivery.change(queue.keep, ADVICE, dataclasses.asdict(self._advice))
+                policy = self._advice.active
+            run = partial(queue.redeliver, sinks=self.delivery.sinks(), max_waiting=max_waiting, now_ms=unix_ms())
+            count, self.record = await self.delivery.change(run, policy, record, interval_ms=spec.interval_ms)
+            if count:
+                log.info("%d dead letters are sent again", count)
+            return count
+
+    # Commands of a coordinator, or of a person
+
+    async def command(self, command: AlertsCommand) -> dict[str, Any]:
+        """Does what a command says: returns how many letters it was about, and what the sinks have answered."""
+        check_command(
+            command,
+            self.ledger.chain.directories[-1].directory,
+            node_id=self.node_id,
+            revoked_key_ids=self.ledger.revocations.key_ids,
+            highest_term=self.record.term,
+            now_ms=unix_ms(),
+        )
+        if command.term > self.record.term:
+            # Noted before anything is done: from now on whoever had a lower term is refused, also after a crash.
+            async with self._running:
+                self.record = dataclasses.replace(self.record, term=command.term)
+                await self.delivery.change(self.delivery.queue.keep, RECORD, vars(self.record))
+        count, answers = 0, []
+        if command.action == REPLAY:
+            count = await self._redeliver_for(command)
+        elif command.action == DROP:
+            count = await self.delivery.change(self.delivery.queue.drop, command.letters)
+        elif command.action == TEST:
+            answers = await self._test()
+        else:
+            raise InvalidField("is no action", field="action", value=command.action, remedy="use 1, 2 or 3")
+        return {"letters": count, "sinks": [dataclasses.asdict(answer) for answer in answers]}
+
+    async def _redeliver_for(self, command: AlertsCommand) -> int:
+        if command.letters:
+            these = partial(self.delivery.queue.redeliver_these, sinks=self.delivery.sinks(), now_ms=unix_ms())
+            return await self.delivery.change(these, command.letters)
+        spec, prefer = self.settings.content.replay, command.prefer_capacity_evicted
+        if not command.term:
+            # A person gets a run at once, however short ago the last one was.
+            spec = dataclasses.replace(spec, interval_ms=0, suspend=False)
+        known = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=prefer, term=command.term)
+        return await self._redeliver(spec, known)
+
+    async def _test(self) -> list[SinkState]:
+        """Sends an alert through every sink at once, and returns what each of them answered."""
+        now_ms = unix_ms()
+        alert = Alert(
+            world_id=self.delivery.world_id,
+            node_id=self.node_id,
+            code="test",
+            severity=WARN,
+            message="this is a test, and nothing is wrong",
+            started_ms=now_ms,
+            raised_ms=now_ms,
+        )
+
+        async def answer(name: str, sink: Sink) -> SinkState:
+            try:
+                await sink.send(alert)
+            except SinkFailed as error:
+                return SinkState(name=name, error=error.message)
+            return SinkState(name=name)
+
+        return list(await asyncio.gather(*(answer(*item) for item in self.delivery.sinks().items())))
+
+
+def _advice(said: dict[str, Any] | None) -> Advice | None:
+    if said is None:
+        return None
+    active, stable = (RedeliveryPolicy(**said[name]) for name in ("active", "stable"))
+    return Advice(**{**said, "active": active, "stable": stable, "seen": Counters(**said["seen"])})

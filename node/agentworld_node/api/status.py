@@ -1,0 +1,279 @@
+"""Status of a node: the document of ``GET /v1/status``, consensus progress, and gauges."""
+
+from __future__ import annotations
+
+import dataclasses
+import shutil
+import time
+from importlib import metadata
+from typing import Any
+
+from agentworld_client.status import (
+    IN_SYNC,
+    LAGGING,
+    SYNCING,
+    AlertsState,
+    Epoch,
+    EvidenceSummary,
+    Head,
+    MemberSeen,
+    NodeStatus,
+)
+from agentworld_core.consensus.equivocation import offender_of, place_of
+from agentworld_core.consensus.events import LockedValue
+from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, HeightView, verdict
+from agentworld_core.ledger.chain import ScheduledDirectory
+from agentworld_core.membership.directory import quorum_weight
+from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
+from agentworld_core.world.modules.capacity import state_limit, state_size
+from agentworld_core.world.state import RULES
+from agentworld_node.api.open_proposals import OpenProposals
+from agentworld_node.node import Node
+from agentworld_node.storage.world_file import FORMAT
+
+
+class StatusReporter:
+    """Reader of a node's status."""
+
+    def __init__(self, node: Node):
+        self._node = node
+        self._started_at = time.monotonic()
+        self._version = metadata.version("agent-world")  # read from a file, which is too much for each status
+        self._open_proposals = OpenProposals()
+        register_gauges(node)
+
+    def status(self) -> NodeStatus:
+        """Returns everything the node says of itself."""
+        node, ledger, sync = self._node, self._node.ledger, self._node.sync
+        chain, revocations, keys = ledger.chain, ledger.revocations, node.keyring.folder.keys
+        certificate = ledger.certificate(chain.height)
+        signer = node.keyring.signer_at(chain.next_height)
+        writer, term = node.writer()
+        reason = node.not_ready()
+        missing = node.healer.missing + node.pruner.unavailable_blocks
+        # What is wrong with the bucket from which the world was restored matters until it is no longer needed.
+        past_problem = node.past.problem if missing or sync.lost_blocks else ""
+        return NodeStatus(
+            world_id=chain.world_id,
+            node_id=node.config.node_id,
+            roles=tuple(node.config.roles),
+            peer_id=node.network.peer_id,
+            version=self._version,
+            rules=RULES,
+            data_format=FORMAT,
+            genesis_hash=chain.genesis_hash,
+            uptime_ms=int((time.monotonic() - self._started_at) * 1000),
+            head=Head(
+                height=chain.height,
+                block_hash=chain.block_hash,
+                state_root=chain.state_root,
+                time_ms=chain.time_ms,
+                term=chain.term,
+                signers=0 if certificate is None else len(certificate.votes),
+            ),
+            first_height=ledger.first_height,
+            directory=_epoch(chain.scheduled_at(chain.next_height)),
+            pending=None if chain.pending is None else _epoch(chain.pending),
+            revoked_set_hash=revocations.hash,
+            revoked=tuple(sorted(revocations.key_ids)),
+            checkpoint_ms=node.revocation_comparer.checkpoint_ms,
+            reconciliation=node.revocation_comparer.report,
+            active_key_id="" if signer is None else signer.key_id,
+            available_key_ids=tuple(sorted(keys.signers)),
+            key_problems=(*keys.problems, *filter(None, [node.validator.foreign_vote])),
+            voting=signer is not None,
+            writer=writer or "",
+            writer_term=term,
+            sync_state=IN_SYNC if reason is None else LAGGING if sync.in_touch else SYNCING,
+            sync_reason=reason or "",
+            lag=max(0, sync.network_height - chain.height),
+            regaining=node.last_copy.may_help and sync.lost_blocks,
+            network_height=sync.network_height,
+            progress=node.progress.verdict(),
+            beat_problem=node.omissions.beat_problem,
+            action_problem=node.omissions.action_problem,
+            mempool_actions=len(node.mempool),
+            connected_peers=tuple(node.network.connected()),
+            expected_peers=len(node.peers_file.content),
+            members=_members(node),
+            storage_state=_storage_state(node),
+            storage_used_percent=int(100 * used_ratio(node)),
+            storage_checked=node.healer.is_whole,
+            storage_missing=missing,
+            bucket_complete=node.bucket.is_complete,
+            bucket_problem=node.bucket.pruning_problem or node.bucket.problem or past_problem,
+            bucket_keys=node.bucket.has_keys,
+            bucket_complete_ms=node.bucket.complete_ms,
+            bucket_height=node.bucket.height,
+            bucket_late=node.bucket.late,
+            state_bytes=state_size(chain.tree),
+            state_limit_bytes=state_limit(chain.tree),
+            open_proposals=self._open_proposals.read(chain.tree),
+            evidence=tuple(_evidence_summary(key, item) for key, item in ledger.evidence.items()),
+            alerts=AlertsState() if node.alerts is None else node.alerts.state(),
+        )
+
+    def consensus(self) -> dict[str, Any]:
+        """Returns the answer to ``GET /v1/consensus``; times are milliseconds, None for what is not known."""
+        node, snapshot = self._node, self._node.progress.snapshot()
+        found, view = verdict(snapshot), snapshot.view
+        document: dict[str, Any] = {
+            "world_id": node.config.world_id,
+            "node_id": node.config.node_id,
+            "votes": node.engine.is_validator,
+            "verdict": dataclasses.asdict(found) | {"waited_ms": snapshot.waited_ms},
+            "head": {"height": node.ledger.height, "since_ms": node.progress.since_commit_ms()},
+            "pool": {"actions": len(node.mempool)},
+            "lease": None,
+            "leaseless": snapshot.leaseless,
+        }
+        if snapshot.lease is not None:
+            lease = snapshot.lease
+            document["lease"] = {
+                "holder": lease.holder,
+                "term": lease.term,
+                "expires_in_ms": lease.expires_in_ms,
+                "unchanged_ms": lease.unchanged_ms,
+                "store_answers": lease.answers,
+            }
+        return document | _view_document(view, snapshot.connected)
+
+
+def _storage_state(node: Node) -> str:
+    problem = node.ledger.write_problem
+    return "ok" if problem is None else {STORAGE_FULL: "full", STORAGE_LOCKED: "locked"}[problem.state]
+
+
+def used_ratio(node: Node) -> float:
+    """Returns how full the disk with the data folder is, from 0 to 1; 0 when the system does not say.
+
+    As ``df`` has it: some of a disk may be for others, and is neither used nor free.
+    """
+    try:
+        disk = shutil.disk_usage(node.config.data_folder)
+    except OSError:
+        return 0.0
+    return disk.used / max(disk.used + disk.free, 1)
+
+
+def _members(node: Node) -> tuple[MemberSeen, ...]:
+    offsets = node.clocks.offsets_ms()
+    members = node.sync.presence.members(but=node.config.node_id)
+    return tuple(dataclasses.replace(member, clock_offset_ms=offsets.get(member.node_id)) for member in members)
+
+
+def _epoch(scheduled: ScheduledDirectory) -> Epoch:
+    return Epoch(
+        epoch=scheduled.directory.epoch,
+        hash=scheduled.directory_hash,
+        effective_height=scheduled.effective_height,
+    )
+
+
+def _evidence_summary(key: str, evidence: Equivocation) -> EvidenceSummary:
+    """Returns what a proof is about."""
+    first, second = evidence.first, evidence.second
+    height, term, attempt, phase = place_of(first)
+    return EvidenceSummary(
+        hash=key,
+        validator_id=offender_of(evidence),
+        key_id=first.key_id,
+        height=height,
+        term=term,
+        attempt=attempt,
+        phase=phase,
+        first_block_hash=first.block_hash,
+        second_block_hash=second.block_hash,
+    )
+
+
+def _view_document(view: HeightView | None, connected: tuple[str, ...]) -> dict[str, Any]:
+    if view is None:
+        return {"height": None, "validators": []}
+    return {
+        "height": view.height,
+        "epoch": view.epoch,
+        "round": _round_document(view.round),
+        "step": view.step or None,
+        "in_turn": view.in_turn,
+        "proposer": view.proposer,
+        "may_propose": view.may_propose,
+        "proposal": view.proposal,
+        "quorum": {
+            "needed": view.quorum,
+            "total": view.total,
+            "prevotes": view.weight(PREVOTE),
+            "precommits": view.weight(PRECOMMIT),
+        },
+        "missing": {"prevotes": view.missing(PREVOTE), "precommits": view.missing(PRECOMMIT)},
+        "locked": _place_document(view.locked),
+        "valid": _place_document(view.valid),
+        "validators": [
+            {
+                "validator_id": ballot.validator_id,
+                "weight": ballot.weight,
+                "in_touch": ballot.validator_id in connected,
+                "prevote": _vote_document(ballot.prevote),
+                "precommit": _vote_document(ballot.precommit),
+            }
+            for ballot in view.ballots
+        ],
+    }
+
+
+def _round_document(round_: Round) -> dict[str, int]:
+    return {"term": round_.term, "attempt": round_.attempt}
+
+
+def _place_document(value: LockedValue | None) -> dict[str, Any] | None:
+    return None if value is None else {**_round_document(value.round), "block_hash": value.block_hash}
+
+
+def _vote_document(vote: Vote | None) -> dict[str, Any] | None:
+    """Returns what a vote is for: None for no vote yet, a null block hash for a vote for none."""
+    return None if vote is None else {"block_hash": vote.block_hash}
+
+
+# The gauges of a node: where each is read from when the metrics page is asked for.
+
+
+def _spare_votes(node: Node) -> int:
+    directory, voters = node.ledger.directory_at(node.ledger.height + 1), node.voters()
+    return sum(member.weight for member in directory.members if member.member_id in voters) - quorum_weight(directory)
+
+
+def register_gauges(node: Node) -> None:
+    """Registers the gauges of everything that a node is made of."""
+    ledger, gauge = node.ledger, node.metrics.gauge
+    gauge("agentworld_head_height", lambda: ledger.height)
+    gauge("agentworld_head_time_seconds", lambda: ledger.chain.time_ms / 1000)
+    gauge("agentworld_directory_epoch", lambda: ledger.chain.directory_at(ledger.height + 1).epoch)
+    gauge("agentworld_revoked_keys", lambda: len(ledger.revocations))
+    gauge(
+        "agentworld_rotations",
+        lambda: sum(len(member.keys) > 1 for member in ledger.chain.directory_at(ledger.height + 1).members),
+    )
+    gauge("agentworld_evidence", lambda: len(ledger.evidence))
+    gauge("agentworld_mempool_actions", lambda: len(node.mempool))
+    gauge("agentworld_peers_connected", lambda: len(node.network.connected()))
+    gauge("agentworld_writer", lambda: int(node.lease is not None and node.lease.is_held))
+    gauge("agentworld_lease_term", lambda: node.writer()[1])
+    gauge("agentworld_network_height", lambda: node.sync.network_height)
+    gauge("agentworld_state_bytes", lambda: state_size(ledger.chain.tree))
+    gauge("agentworld_state_limit_bytes", lambda: state_limit(ledger.chain.tree))
+    gauge("agentworld_storage_full", lambda: int(ledger.full))
+    gauge("agentworld_storage_locked", lambda: int(_storage_state(node) == "locked"))
+    gauge("agentworld_storage_used_ratio", lambda: used_ratio(node))
+    gauge("agentworld_bucket_age_seconds", lambda: node.bucket.age_seconds)
+    gauge("agentworld_bucket_height", lambda: node.bucket.height)
+    gauge("agentworld_pruned_height", lambda: node.pruned.height)
+    gauge("agentworld_pruning_suspended", lambda: int(bool(node.bucket.pruning_problem)))
+    gauge("agentworld_spare_votes", lambda: _spare_votes(node))
+    gauge("agentworld_beat_postponed", lambda: int(node.executor.beat.is_postponed))
+    gauge("agentworld_stalled", lambda: int(node.progress.verdict().stalled))
+    node.metrics.table("agentworld_network_total", "name", node.network.counters)
+    if node.alerts is not None:
+        alerts = node.alerts
+        gauge("agentworld_alerts_waiting", lambda: alerts.counters.waiting)
+        gauge("agentworld_dead_letters", lambda: alerts.counters.dead)
+        node.metrics.table("agentworld_alerts_total", "outcome", lambda: alerts.counters.outcomes)

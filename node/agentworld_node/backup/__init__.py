@@ -1,0 +1,1 @@
+"""Continuous backup to an object store."""

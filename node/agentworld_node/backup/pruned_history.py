@@ -1,0 +1,201 @@
+"""Read pruned blocks and blobs from the bucket, for this node's clients and for its peers.
+
+Only nodes with the role ``storage`` have access to the bucket; gateways get pruned history through them. Blocks are
+checked against their certificates and blobs against their hashes before they are returned. Nothing that is read here is
+written to the data directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import AsyncIterator, Sequence
+
+from agentworld_client.bucket.object_store import explained_errors, opened
+from agentworld_client.bucket.source import AT_ONCE, BucketSource
+from agentworld_core.blob_protocol import DATA_BYTES
+from agentworld_core.codec import encode
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotAvailable, NotFound, StateMismatch, TooLarge
+from agentworld_core.ledger.validate import check_alone
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.messages import BlockBundle
+from agentworld_node.backup.reader import BucketReader
+from agentworld_node.ledger.blocks import results_of
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.storage.errors import BucketUnavailable
+
+log = logging.getLogger(__name__)
+
+# A peer waits 10 s for an answer. A shorter deadline here gets it our error message instead of its own timeout.
+READ_SECONDS = 8.0
+# After a failed connection, requests fail immediately for this long, so that they do not pile up.
+OUTAGE_SECONDS = 5.0
+MAX_CONCURRENT_READS = 4
+MAX_PENDING_READS = 32
+MAX_BLOBS_PER_READ = 32
+MAX_EXPECTED_BLOBS = 4096
+MAX_DAMAGED_HEIGHTS = 64
+
+FIELD = BucketReader.field
+RESTORE_OBJECTS = "restore the bucket's objects from a copy, or point objectStore back at the bucket that has them"
+
+
+@dataclass(eq=False, kw_only=True)
+class PrunedHistory:
+    """The blocks below the ledger's first one that exist only in the bucket."""
+
+    ledger: Ledger
+    bucket: BucketReader
+
+    def __post_init__(self) -> None:
+        #: Error messages by the height of a pruned block that was missing or corrupt. The pruner clears an entry.
+        self.damage: dict[int, str] = {}
+        self._outage, self._retry_at = "", 0.0
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_READS)
+        self._pending = 0
+        # Reusing the source keeps its connections open and its last page of the block index in memory.
+        self._source: tuple[ObjectStoreSpec, BucketSource] | None = None
+        # Heights by blob id, for the blocks served last. A client can ask for any hash, so a missing blob counts as
+        # damage only if we know that a block refers to it.
+        self._expected_blobs: dict[str, int] = {}
+
+    @property
+    def height(self) -> int:
+        """The height of the last pruned block, or 0 if no block is pruned."""
+        return self.ledger.retention.archived
+
+    async def blocks(self, start: int, *, limit: int) -> tuple[BlockBundle, ...]:
+        """Return at least one verified block from ``start`` on, up to ``limit`` blocks or about 4 MiB.
+
+        Raises BucketUnavailable, or Busy if too many reads are pending.
+        """
+        end = min(start + max(1, limit), self.height + 1)
+        stop_at = time.monotonic() + READ_SECONDS / 4
+        bundles, size = list[BlockBundle](), 0
+        async with self._reading() as source:
+            while (height := start + len(bundles)) < end:
+                try:
+                    batch = await self._read_blocks(source, height, min(AT_ONCE, end - height))
+                except BucketUnavailable:
+                    if not bundles:
+                        raise
+                    break  # the caller gets the error with its next request, which starts at this height
+                for bundle in batch:
+                    size += len(encode(bundle))
+                    if bundles and size > DATA_BYTES:
+                        return tuple(bundles)
+                    bundles.append(bundle)
+                if time.monotonic() >= stop_at:
+                    break
+        return tuple(bundles)
+
+    async def blobs(self, blob_ids: Sequence[str]) -> dict[str, bytes]:
+        """Return the first few of these blobs that the bucket has, up to about 4 MiB; raises as ``blocks`` does."""
+        blobs = dict[str, bytes]()
+        if not self.height:
+            return blobs
+        stop_at = time.monotonic() + READ_SECONDS / 4
+        async with self._reading() as source:
+            for blob_id in blob_ids[:MAX_BLOBS_PER_READ]:
+                try:
+                    blobs[blob_id] = await source.blob(blob_id)
+                except (NotFound, HashMismatch, TooLarge) as error:
+                    if blob_id in self._expected_blobs:
+                        raise self._record_damage(self._expected_blobs[blob_id], error) from error
+                    log.debug("the bucket does not have a valid blob %s: %s", blob_id, error)
+                if blobs and (sum(map(len, blobs.values())) >= DATA_BYTES or time.monotonic() >= stop_at):
+                    break
+        return blobs
+
+    async def check(self, source: BucketSource, height: int) -> BlockBundle:
+        """Read a pruned block with its events and receipts, and record or clear its damage."""
+        (bundle,) = await self._read_blocks(source, height, 1)
+        try:
+            for link in results_of(bundle.block):
+                await source.blob(link.blob_hash)
+        except AgentWorldError as error:
+            raise self._record_damage(height, error) from error
+        self.damage.pop(height, None)
+        return bundle
+
+    async def _read_blocks(self, source: BucketSource, start: int, count: int) -> tuple[BlockBundle, ...]:
+        try:
+            bundles = await source.blocks(start, limit=count)
+            await asyncio.to_thread(self._verify, bundles, start)
+        except AgentWorldError as error:
+            if count > 1:
+                # Any block of the batch may be the damaged one. Reading them singly records the right height.
+                return await self._read_blocks(source, start, 1)
+            raise self._record_damage(start, error) from error
+        for bundle in bundles:
+            self._expected_blobs |= {link.blob_hash: link.height for link in results_of(bundle.block)}
+        while len(self._expected_blobs) > MAX_EXPECTED_BLOBS:
+            del self._expected_blobs[next(iter(self._expected_blobs))]
+        return bundles
+
+    def _verify(self, bundles: Sequence[BlockBundle], start: int) -> None:
+        if not bundles:
+            raise NotFound("the block index does not list it")
+        for height, bundle in enumerate(bundles, start):
+            if bundle.block.height != height:
+                raise StateMismatch(f"the block index lists block {bundle.block.height} in its place")
+            check_alone(bundle, self.ledger.directory_at(height))
+
+    def _record_damage(self, height: int, cause: AgentWorldError) -> BucketUnavailable:
+        detail = f"{cause.field}: {cause.message}" if cause.field else cause.message
+        message = f"pruned block {height} is missing or corrupt in the bucket ({detail})"
+        error = BucketUnavailable(message, field=FIELD, remedy=RESTORE_OBJECTS)
+        if len(self.damage) < MAX_DAMAGED_HEIGHTS:
+            self.damage[height] = str(error)
+        self._source = None  # its cached index page may be the damaged object
+        return error
+
+    def required_spec(self) -> ObjectStoreSpec:
+        """Return the bucket that the World names, or raise BucketUnavailable if it was removed from the World."""
+        spec = self.bucket.spec()
+        if spec is None:
+            message = f"is not set, but blocks 1 to {self.height} were pruned to a bucket"
+            raise BucketUnavailable(message, field=FIELD, remedy="name that bucket again")
+        return spec
+
+    @contextlib.asynccontextmanager
+    async def _reading(self) -> AsyncIterator[BucketSource]:
+        """Provide the bucket for one request, within the limits on concurrency and time."""
+        spec = self.required_spec()
+        if time.monotonic() < self._retry_at:
+            raise BucketUnavailable(self._outage)
+        busy = Busy("too many requests are waiting for pruned history", remedy="retry later", retry_after_ms=1000)
+        if self._pending >= MAX_PENDING_READS:
+            raise busy
+        self._pending += 1
+        has_slot = False
+        try:
+            async with asyncio.timeout(READ_SECONDS), self._slots:
+                has_slot = True
+                with explained_errors(spec):
+                    yield self._source_for(spec)
+        except TimeoutError:
+            if not has_slot:
+                raise busy from None
+            cause = f"{FIELD}: the bucket {spec.bucket} at {spec.url} did not answer within {READ_SECONDS:g} s"
+            raise self._record_outage(cause) from None
+        except BucketUnavailable:
+            raise
+        except NotAvailable as error:
+            raise self._record_outage(str(error)) from error
+        finally:
+            self._pending -= 1
+
+    def _source_for(self, spec: ObjectStoreSpec) -> BucketSource:
+        if self._source is None or self._source[0] != spec:
+            with opened(spec, self.bucket.secrets, self.ledger.genesis.world_id) as store:
+                self._source = spec, BucketSource(store, self.ledger.genesis_hash)
+        return self._source[1]
+
+    def _record_outage(self, cause: str) -> BucketUnavailable:
+        self._outage = f"blocks 1 to {self.height} are pruned and cannot be read now: {cause}"
+        self._retry_at = time.monotonic() + OUTAGE_SECONDS
+        return BucketUnavailable(self._outage)

@@ -1,0 +1,165 @@
+"""Commands ``consensus status`` and ``writer``."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.markup import escape
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.consensus.status import IDLE
+from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
+from agentworld_core.signing import add_signature
+from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, Node, command, command_group
+from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers
+from agentworld_node.cli.local_worlds import node_url
+from agentworld_node.cli.output import console, print_pairs, print_rows
+
+ANSWER_SECONDS = 5.0
+
+consensus_app = command_group("consensus", "See how the next block is decided.")
+
+
+@command(consensus_app, "status")
+async def consensus_status(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Show the height being decided: round, votes, who is missing, the lease, and why it moves or does not.
+
+    Every node answers from what it sees itself; one that does not vote shows the votes that it has heard of.
+    """
+    url = gateway if node is None else await node_url(node)
+    # A node that runs knows the answer at once: who looks for the reason of a standstill must not wait as well.
+    async with GatewayClient(url, patience=0, request_timeout=ANSWER_SECONDS) as client:
+        found = await client.consensus()
+    return Answer(found, lambda: _print(found))
+
+
+def _print(found: Mapping[str, Any]) -> None:
+    verdict = found["verdict"]
+    idle = verdict["state"] == IDLE
+    style, word = ("red", "stalled") if verdict["stalled"] else ("green", "ok") if idle else ("yellow", "deciding")
+    waited = f" (for {seconds(verdict['waited_ms'])})" if verdict["waited_ms"] and not idle else ""
+    console.print(f"[{style}]{word}[/] {escape(verdict['message'])}{waited}")
+    print_pairs(f"World {found['world_id']} as {found['node_id']} sees it", _facts(found))
+    if found["validators"]:
+        rows = [_row(item) for item in found["validators"]]
+        print_rows(["Validator", "Weight", "In touch", "Prevote", "Precommit"], rows)
+    if not found["votes"]:
+        others = ", ".join(item["validator_id"] for item in found["validators"])
+        console.print(f"{found['node_id']} does not vote; what a validator sees, it says itself: {others}")
+
+
+def seconds(milliseconds: int | None) -> str:
+    """Returns a time for people; a dash for an unknown one."""
+    return "-" if milliseconds is None else f"{milliseconds / 1000:.1f} s"
+
+
+def _facts(found: Mapping[str, Any]) -> list[tuple[str, object]]:
+    head = found["head"]
+    since = "before this node started" if head["since_ms"] is None else f"{seconds(head['since_ms'])} ago"
+    facts: list[tuple[str, object]] = [
+        ("head", f"{head['height']}, committed {since}" if head["height"] else "none yet")
+    ]
+    facts.append(("waiting actions", found["pool"]["actions"]))
+    in_turn = "none: the validators propose in turn"
+    facts.append(("writer lease", in_turn if found.get("leaseless") else _lease(found["lease"])))
+    if found["height"] is None or found["verdict"]["state"] == IDLE:  # nobody is to vote yet
+        return facts
+    round_, quorum = found["round"], found["quorum"]
+    step = "" if found["step"] is None else f", step {found['step']}"
+    facts += [
+        ("deciding height", f"{found['height']} (epoch {found['epoch']})"),
+        ("round", f"term {round_['term']}, attempt {round_['attempt']}{step}"),
+        ("proposer", _proposer(found)),
+        ("proposal", found["proposal"]),
+        ("quorum", f"{quorum['needed']} of {quorum['total']}"),
+        ("prevotes", _tally(quorum["prevotes"], found["missing"]["prevotes"])),
+        ("precommits", _tally(quorum["precommits"], found["missing"]["precommits"])),
+    ]
+    for name in ("locked", "valid"):
+        if (place := found[name]) is not None:
+            since = f"term {place['term']}, attempt {place['attempt']}"
+            facts.append((name, f"{place['block_hash'] or '-'} since {since}"))
+    return facts
+
+
+def _proposer(found: Mapping[str, Any]) -> str:
+    if found["proposer"] is None:
+        return "not known here"
+    if found["may_propose"] != found["proposer"]:
+        return f"{found['proposer']} (its lease is over)"
+    return f"{found['proposer']}{' (the validators propose in turn)' if found['in_turn'] else ''}"
+
+
+def _lease(lease: Mapping[str, Any] | None) -> str:
+    if lease is None:
+        return "not seen by this node"
+    silent = "" if lease["store_answers"] else "; its store does not answer"
+    if lease["holder"] is None:
+        return f"nobody for {seconds(lease['unchanged_ms'])} (term {lease['term']}){silent}"
+    left = f"{seconds(lease['expires_in_ms'])} left unless renewed"
+    return f"{lease['holder']} (term {lease['term']}) for {seconds(lease['unchanged_ms'])}, {left}{silent}"
+
+
+def _tally(weight: int, missing: list[str]) -> str:
+    return f"{weight}" + (f", missing: {', '.join(missing)}" if missing else "")
+
+
+def _row(item: Mapping[str, Any]) -> list[object]:
+    touch = "yes" if item["in_touch"] else "no"
+    return [item["validator_id"], item["weight"], touch, _vote(item["prevote"]), _vote(item["precommit"])]
+
+
+def _vote(vote: Mapping[str, Any] | None) -> str:
+    if vote is None:
+        return "-"
+    return "for none" if vote["block_hash"] is None else str(vote["block_hash"])
+
+
+# Command ``writer``: hand the lease to another validator.
+
+VALID_MS = 60_000
+
+writer_app = command_group("writer", "Choose the writer, which orders the actions.")
+
+
+@command(writer_app, "transfer")
+async def transfer(
+    to: Annotated[str, typer.Option("--to", help="The validator that is to be the writer, by its id.")],
+    key: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--key", "-k",
+            help=f"A governance key file; may be repeated. {NOT_NEEDED}",
+        ),
+    ] = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:  # fmt: skip
+    """Hand the writer lease to a validator: no action is lost or doubled, and blocks go on at once.
+
+    It is refused when the validator is no member, not in touch with the writer, not ready, or behind.
+    """
+    async with GatewayClient(gateway, patience=0) as client:
+        check_has_lease((await client.genesis()).parameters)
+        directory, before = await client.directory(), await client.writer()
+        if before["holder_id"] == to:
+            says = f"{to} writes, term {before['term']}, as before"
+            return Answer({"from": to, **before, "took_ms": 0}, lambda: console.print(says))
+        request = WriterTransfer(
+            world_id=directory.world_id,
+            target_id=to,
+            term=before["term"],
+            expires_at_ms=unix_ms() + VALID_MS,
+            signatures=(),
+        )
+        for signer in governance_signers(key or [], gateway, directory):
+            request = add_signature(request, signer)
+        began = time.monotonic()
+        after = await client.transfer_writer(request)
+    done = {"from": before["holder_id"], **after, "took_ms": int((time.monotonic() - began) * 1000)}
+    moved = f"from {done['from']} in {done['took_ms']} ms"
+    return Answer(done, lambda: console.print(f"{done['holder_id']} writes, term {done['term']}, {moved}"))

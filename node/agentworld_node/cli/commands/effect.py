@@ -1,0 +1,102 @@
+"""Command ``effect``: effects that modules requested, and their receipts."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client import keys as key_files
+from agentworld_client.agent import connect
+from agentworld_client.effects import EffectWorker, read_effect, read_params, waiting_effects
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.codec import Value
+from agentworld_core.errors import InvalidField
+from agentworld_node.cli.app import DEFAULT_GATEWAY, AgentOption, Answer, Gateway, command, command_group
+from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers
+from agentworld_node.cli.output import console, parse, print_pairs, print_rows, render
+from agentworld_node.util.input_files import typed_text
+
+effects = command_group(
+    "effect", "Effects: what modules ask for outside of the world; a signed receipt settles each of them once."
+)
+
+Intent = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of the effect.")]
+
+
+@command(effects, "list")
+async def list_effects(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Show the effects that wait for their receipts, as the node says."""
+    async with GatewayClient(gateway) as client:
+        found = [item.as_dict() for item in await waiting_effects(client)]
+    columns = ["N", "Kind", "Module", "Capability", "Since height", "Until height"]
+    names = ("intent", "kind", "module_id", "cap_ref", "tick", "expires_tick")
+    rows = [[item[name] or None for name in names] for item in found]
+    return Answer({"effects": found}, lambda: print_rows(columns, rows, empty="no effect waits for a receipt"))
+
+
+@command(effects)
+async def show(number: Intent, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Show an effect that waits, with its parameters, which are checked against the hash in the state."""
+    async with GatewayClient(gateway) as client:
+        record = await read_effect(client, number)
+        params = render(await read_params(client, number, record))
+    fields = ("kind", "module_id", "cap_ref", "tick", "expires_tick", "params_hash")
+    facts = {name: getattr(record, name) for name in fields}
+
+    def for_people() -> None:
+        print_pairs(f"Effect {number}", facts.items())
+        console.print_json(data=params)
+
+    return Answer({"intent": number, **facts, "params": params}, for_people)
+
+
+@command(effects)
+async def settle(
+    number: Intent,
+    receipt: Annotated[
+        str,
+        typer.Argument(metavar="RECEIPT", help='JSON: {"status": "done" or "failed", "result": …}; also cost_cents.'),
+    ],
+    *,
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            "--key",
+            "-k",
+            metavar="FILE",
+            help="The key file that signs: of the capability's signers, or of governance, which in a shared world is"
+            f" that of an administrator. {NOT_NEEDED}",
+        ),
+    ] = None,
+    agent: AgentOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Sign what became of an effect and bring it onto the ledger for the module. Each effect is settled once."""
+    given = _receipt(receipt)
+    if key is None:
+        async with GatewayClient(gateway) as client:
+            signer = governance_signers([], gateway, await client.directory())[0]
+    else:
+        signer = key_files.load(key)
+    name = agent or f"worker-{signer.key_id[:12]}"
+    async with connect(gateway, key=signer, agent=name, patience=30) as worker:
+        await worker.register()
+        taken = await EffectWorker(worker.client, worker.agent).settle(number, **given)
+    status, height, action_id = given["status"], taken["height"], taken["action_id"]
+    return Answer(
+        {"intent": number, "status": status, "height": height, "action_id": action_id},
+        lambda: console.print(f"Effect {number} is settled as {status} at height {height} by action {action_id}"),
+    )
+
+
+def _receipt(text: str) -> dict[str, Any]:
+    """Returns the arguments that a receipt on the command line stands for; raises InvalidField."""
+    given: Value = parse(typed_text(text, field="RECEIPT"), field="RECEIPT")
+    if not isinstance(given, dict) or not {"status", "result"} <= given.keys() <= {"status", "result", "cost_cents"}:
+        raise InvalidField("must be an object of status, result and maybe cost_cents", field="RECEIPT", value=text)
+    cost = given.get("cost_cents")
+    if cost is not None and (type(cost) is not int or cost < 0):
+        raise InvalidField("must be a whole number from 0", field="RECEIPT.cost_cents", value=cost)
+    return {"status": str(given["status"]), "result": given["result"], "cost_cents": cost}

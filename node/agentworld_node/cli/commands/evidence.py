@@ -1,0 +1,249 @@
+"""Command ``evidence``: proofs of equivocation, listed, saved, submitted and checked."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client.errors import VerificationFailed
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.source import WorldSource
+from agentworld_core.codec import decode, encode, schema_number
+from agentworld_core.consensus.equivocation import check_equivocation, evidence_id, offender_of, phase_name
+from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, Unauthorized
+from agentworld_core.ids import check_hash
+from agentworld_core.ledger.audit_files import EvidenceFile, check_evidence_file
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import key_entry
+from agentworld_core.messages import Directory, Equivocation, KeyEntry, Member
+from agentworld_core.text_input import decode_text
+from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, command, command_group
+from agentworld_node.cli.commands.verify import open_source
+from agentworld_node.cli.output import print_pairs, print_rows
+from agentworld_node.util.input_files import read_file
+
+evidence_app = command_group("evidence", "Proofs that a validator voted twice.")
+
+
+@command(evidence_app, "list")
+async def list_evidence(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """List the proofs that a node holds."""
+    async with GatewayClient(gateway) as client:
+        found = [_facts(item) for item in (await client.evidence()).items]
+    columns = ["Validator", "Height", "Round", "Phase", "One vote", "Other vote", "Evidence"]
+    names = ("validator", "height", "round", "phase", "first", "second", "hash")
+    rows = [[item[name] for name in names] for item in found]
+    return Answer(found, lambda: print_rows(columns, rows, empty="no validator is known to have voted twice"))
+
+
+@command(evidence_app, "show")
+async def show_evidence(
+    evidence: Annotated[str, typer.Argument(help="Content id of the proof, or its first digits.", metavar="HASH")],
+    save: Annotated[
+        Path | None, typer.Option("--save", help="Write the proof with the world's directories to this file.")
+    ] = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Show one proof; with --save keep it in a file that `agentworld evidence check` needs no node for."""
+    async with GatewayClient(gateway) as client:
+        matching = [item for item in (await client.evidence()).items if evidence_id(item).startswith(evidence)]
+        if len(matching) != 1:
+            says = "several proofs begin with these digits" if matching else "the node holds no such proof"
+            raise NotFound(says, field="HASH", value=evidence, remedy="see agentworld evidence list")
+        facts = _facts(matching[0])
+        if save is not None:
+            _write(save, encode(await with_directories(matching[0], client)))
+            facts["file"] = str(save)
+    return _answer("Evidence", facts)
+
+
+@command(evidence_app, "check")
+async def check_evidence(
+    file: Annotated[
+        Path,
+        typer.Argument(
+            help="A file of `agentworld evidence show --save`, or evidence[].proof of a status; - is stdin."
+        ),
+    ],
+    genesis: Annotated[
+        str | None,
+        typer.Option(
+            "--genesis-hash",
+            "--genesis",
+            metavar="HASH",
+            help="Hash of the genesis you trust; without it any is taken.",
+        ),
+    ] = None,
+    public_key: Annotated[
+        list[str] | None,
+        typer.Option(help="For a proof of a status: a public key of the validator, 64 hex digits; may be repeated."),
+    ] = None,
+    source: Annotated[
+        str | None,
+        typer.Option(
+            "--source",
+            "-s",
+            help="For a proof of a status: an address, a data folder or an archive to read the directories from.",
+        ),
+    ] = None,
+) -> Answer:
+    """Check both signatures of a proof, and that the votes contradict each other, without believing any node.
+
+    A saved file brings the directories that say whose keys they are. For a proof of a status they are read from a
+    source, or the validator's public keys are given. Exit code 4 when it does not prove what it says.
+    """
+    if genesis is not None:
+        check_hash(genesis, field="--genesis-hash")
+    keys = keys_of(public_key or [])
+    found = read_proof(file)
+    _check_options(found, {"--public-key": bool(keys), "--source": bool(source), "--genesis-hash": bool(genesis)})
+    if isinstance(found, Equivocation) and source:
+        async with open_source(source) as place:
+            found = await with_directories(found, place)
+    proof = found if isinstance(found, Equivocation) else found.evidence
+    facts = _facts(proof)
+    try:
+        if isinstance(found, Equivocation):
+            check_under_keys(found, keys)
+            facts |= {"world": proof.first.world_id, "epoch": proof.first.directory_epoch}
+        else:
+            epoch = check_evidence_file(found, trusted_genesis=genesis).epoch
+            said_by = "file" if source is None else "source"
+            unpinned = "" if genesis else f"  (as the {said_by} says; pin it with --genesis-hash)"
+            facts |= {"epoch": epoch, "genesis": genesis_hash(found.genesis) + unpinned}
+    except AgentWorldError as error:
+        height = proof.first.height
+        raise VerificationFailed(f"nothing is proven: {error}", height=height, cause_code=error.code) from error
+    return _answer("Proven: it voted twice", facts)
+
+
+def _check_options(found: Equivocation | EvidenceFile, given: Mapping[str, bool]) -> None:
+    """Raises InvalidField unless exactly one thing says whose keys the messages are signed with."""
+    if isinstance(found, EvidenceFile):
+        for option in ("--public-key", "--source"):
+            if given[option]:
+                raise InvalidField("says nothing here: the file brings its own directories", field=option)
+    elif given["--public-key"]:
+        for option in ("--source", "--genesis-hash"):
+            if given[option]:
+                raise InvalidField(f"says nothing beside {option}; give one of them", field="--public-key")
+    elif not given["--source"]:
+        raise InvalidField(
+            "holds both signed messages and no keys",
+            field="FILE",
+            remedy="give --public-key of the validator, or --source to read the directories of its world",
+        )
+
+
+def _facts(item: Equivocation) -> dict[str, Any]:
+    first, second = item.first, item.second
+    return {
+        "hash": evidence_id(item),
+        "validator": offender_of(item),
+        "height": first.height,
+        "round": f"{first.term}.{first.attempt}",
+        "phase": phase_name(item),
+        "first": first.block_hash,
+        "second": second.block_hash,
+        "keys": sorted({first.key_id, second.key_id}),
+    }
+
+
+def _answer(title: str, facts: dict[str, Any]) -> Answer:
+    shown = {**facts, "first": facts["first"] or "for none", "keys": ", ".join(facts["keys"])}
+    return Answer(facts, lambda: print_pairs(title, [(name.replace("_", " "), shown[name]) for name in shown]))
+
+
+def _write(path: Path, data: bytes) -> None:
+    try:
+        path.write_bytes(data)
+    except OSError as error:
+        raise InvalidField(f"cannot be written: {error}", field="--save", value=path) from error
+
+
+# Evidence from files and nodes, and the keys to check it with.
+
+FILE_LIMIT = 64 * 1024 * 1024
+
+_KINDS: dict[int, type[Equivocation | EvidenceFile]] = {
+    kind.SCHEMA_NUMBER: kind  # type: ignore[union-attr]
+    for kind in (Equivocation, EvidenceFile)
+}
+_PUBLIC_KEY = re.compile(r"[0-9a-f]{64}")
+_REMEDY = "give what a status holds in evidence[].proof, or a file of `agentworld evidence show --save`"
+
+
+def read_proof(path: Path) -> Equivocation | EvidenceFile:
+    """Returns what a file, or with ``-`` standard input, holds as bytes or as their base64; InvalidField otherwise."""
+    # Text takes a third more than the bytes that it stands for.
+    data = read_file(path, field="FILE", most=2 * FILE_LIMIT)
+    if not data.strip():
+        raise InvalidField("is empty", field="FILE", value=path, remedy=_REMEDY)
+    try:
+        text = decode_text(data, field="FILE")
+    except InvalidField:
+        text = ""  # the first byte of an encoded message is none of a text
+    try:
+        encoded = base64.b64decode("".join(text.split()), validate=True) if text else data
+    except ValueError as error:
+        raise InvalidField(f"holds no proof, as base64: {error}", field="FILE", value=path, remedy=_REMEDY) from error
+    kind = _KINDS.get(schema_number(encoded) or 0)
+    if kind is None:
+        raise InvalidField("holds no proof", field="FILE", value=path, remedy=_REMEDY)
+    try:
+        return decode(kind, encoded, limit=FILE_LIMIT)
+    except AgentWorldError as error:
+        raise InvalidField(f"holds no proof: {error}", field="FILE", value=path, remedy=_REMEDY) from error
+
+
+async def with_directories(proof: Equivocation, source: WorldSource) -> EvidenceFile:
+    """Returns the proof with all that the source has to check it by; what the source says is not checked here."""
+    genesis = await source.genesis()
+    epochs = range(genesis.directory.epoch + 1, proof.first.directory_epoch + 1)
+    directories = [await source.directory(epoch) for epoch in epochs]
+    return EvidenceFile(genesis=genesis, directories=tuple(directories), evidence=proof)
+
+
+def keys_of(texts: Sequence[str]) -> list[KeyEntry]:
+    """Returns the public keys that were given as 64 hex digits each."""
+    for text in texts:
+        if not _PUBLIC_KEY.fullmatch(text):
+            remedy = "give 64 hex digits, as status.publicKey of a MembershipKey has them"
+            raise InvalidField("is no public key", field="--public-key", value=text, remedy=remedy)
+    return [key_entry(bytes.fromhex(text), 1) for text in texts]
+
+
+def check_under_keys(proof: Equivocation, keys: Sequence[KeyEntry]) -> None:
+    """Raises a typed error unless these keys signed both messages, and the two contradict each other."""
+    given = {key.key_id for key in keys}
+    for signed in (proof.first, proof.second):
+        if signed.key_id not in given:
+            says = f"is the key of a {signed.SCHEMA_NAME}, and not one that was given"  # type: ignore[union-attr]
+            remedy = "compare it with status.keys[].keyId of the MembershipKey"
+            raise Unauthorized(says, field="key_id", value=signed.key_id, remedy=remedy)
+    check_equivocation(proof, _directory_of(proof, keys))
+
+
+def _directory_of(proof: Equivocation, keys: Sequence[KeyEntry]) -> Directory:
+    """Returns an unsigned directory of these keys alone; good for this one check."""
+    member = Member(member_id=offender_of(proof), peer_id="", keys=tuple(keys), weight=1, roles=())
+    return Directory(
+        world_id=proof.first.world_id,
+        epoch=proof.first.directory_epoch,
+        previous_hash="",
+        members=(member,),
+        fault_model="Byzantine",
+        governance=(),
+        governance_threshold=0,
+        revoked=(),
+        activation_delay=0,
+        issued_at_ms=0,
+        expires_at_ms=None,
+        reason=None,
+        signatures=(),
+    )

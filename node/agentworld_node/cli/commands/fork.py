@@ -1,0 +1,161 @@
+"""Command ``fork``: a world of one's own that goes on from any height of any world."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client.audit.fork_comparison import name_of
+from agentworld_client.audit.history import chain_at
+from agentworld_client.audit.inspector import check_trusted
+from agentworld_client.source import WorldSource
+from agentworld_core.codec import Value
+from agentworld_core.errors import InvalidField
+from agentworld_core.ids import check_id
+from agentworld_core.ledger.chain import ChainState
+from agentworld_core.ledger.fork_state import state_of
+from agentworld_core.planning.topology import NEW_WORLD
+from agentworld_core.world.modules.apply import open_table
+from agentworld_core.world.modules.genesis_modules import with_new_version
+from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
+from agentworld_node.cli.commands.up import small_world
+from agentworld_node.cli.commands.verify import (
+    GenesisHash,
+    Region,
+    SourceOption,
+    new_sandbox,
+    open_source,
+    progress_bar,
+)
+from agentworld_node.cli.local_worlds import default_base, words_for
+from agentworld_node.cli.module_files import Settings, parameters_of, read_module
+from agentworld_node.cli.output import print_pairs
+from agentworld_node.cli.registry import print_line
+from agentworld_node.supervisor.atomic_dir import new_folder
+from agentworld_node.supervisor.fork import fill, genesis_spec
+from agentworld_node.supervisor.manifests import documents_in
+from agentworld_node.supervisor.processes import is_free
+from agentworld_node.supervisor.world_dir import EDITABLE
+
+
+@command(app)
+async def fork(
+    *,
+    name: Annotated[str, typer.Option("--as", metavar="NAME", help="The name of the new world.")],
+    height: Annotated[
+        int | None,
+        typer.Option("--height", min=0, help="Go on after this block; default: the newest."),
+    ] = None,
+    module: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--module",
+            "-m",
+            metavar="FILE",
+            help="Begin with other rules: in Python, or a module with its manifest beside it. May be repeated.",
+        ),
+    ] = None,
+    settings: Settings = None,
+    source: SourceOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+    bucket: Annotated[
+        str | None,
+        typer.Option("--bucket", metavar="URL", help="Read the world from its bucket, as `agentworld restore` does."),
+    ] = None,
+    filename: Annotated[
+        list[Path] | None,
+        typer.Option("--file", "-f", metavar="FILE", help="The manifest of the Secret with the key of the bucket."),
+    ] = None,
+    region: Region = "",
+    genesis_hash: GenesisHash = None,
+    data: Annotated[
+        Path | None,  # AGENTWORLD_DATA, where it is set, is the other world
+        typer.Option("--data", "-d", metavar="FOLDER", help="Its folder; default: ~/.local/share/agentworld/NAME."),
+    ] = None,
+) -> Answer:
+    """Begin another future: make a world of your own that goes on from any height of any world.
+
+    It has new keys and another name, so nothing that happens in one of them counts in the other. Agents, objects and
+    the state of modules come along, and agents act on with the keys that they have. What is taken is verified as by
+    `agentworld verify`. `agentworld up` then starts it, and `agentworld compare` shows where both part.
+    """
+    check_id(name, field="--as")
+    parameters = parameters_of(module or [], settings)
+    modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
+    folder = data or default_base() / name
+    with new_folder(folder) as temporary:
+        async with _opened(source or gateway, bucket, filename or [], region, genesis_hash) as place:
+            genesis = await check_trusted(place, genesis_hash)
+            if genesis.world_id == name:
+                says = "is the name of the other world, and what agents sign for one would count in both"
+                raise InvalidField(says, field="--as", value=name, remedy="choose a name of its own")
+            with progress_bar("reading the journals") as advance:
+                chain = await chain_at(place, genesis, height, progress=advance)
+        first = state_of(chain)
+        versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
+        new = [(manifest, code) for manifest, code in versions if manifest is not None]
+        spec: dict[str, Any] = genesis_spec(first, [manifest for manifest, _ in new])
+        if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
+            spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"
+        reading = small_world(name, genesis=spec)
+        fill(temporary, reading, first, new, sandbox=new_sandbox())
+    return _made(name, folder, chain, [manifest for manifest, _ in new])
+
+
+def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]]) -> Answer:
+    port = "" if is_free(8080) else " --port 0"
+    modules = [name_of(manifest) for manifest in new]
+    replaced = {manifest["module_id"] for manifest in new}
+    table = open_table(chain.tree)
+    old = [] if table is None else [item for item in table.modules if item.module_id not in replaced]
+    kept = ", ".join(f"{item.module_id} {item.version}" for item in old)
+
+    def for_people() -> None:
+        print_pairs(
+            "Another future",
+            [
+                ("world", name),
+                ("goes on from", f"{chain.world_id}, height {chain.height}"),
+                ("genesis there", chain.genesis_hash),
+                ("state root", chain.state_root),
+                *([("new rules", ", ".join(modules))] if modules else []),
+                *([("old rules", f"{kept} (a file replaces the rules of its own name)")] if modules and kept else []),
+                ("data", shlex.quote(str(folder))),
+            ],
+        )
+        print_line(f"start it: agentworld up {words_for(folder)}{port}")
+        print_line(f"change it while it runs: edit {shlex.quote(str(folder / EDITABLE))}, and `agentworld apply -f` it")
+
+    document = {
+        "world": name,
+        "origin": {
+            "world_id": chain.world_id,
+            "genesis_hash": chain.genesis_hash,
+            "height": chain.height,
+            "block_hash": chain.block_hash,
+            "state_root": chain.state_root,
+        },
+        "modules": modules,
+        "data": str(folder),
+    }
+    return Answer(document, for_people)
+
+
+@asynccontextmanager
+async def _opened(
+    place: str, bucket: str | None, files: list[Path], region: str, genesis_hash: str | None
+) -> AsyncIterator[WorldSource]:
+    """Yields the world to go on from: in a bucket if one is named, else as other commands find it."""
+    if bucket is None:
+        async with open_source(place) as source:
+            yield source
+        return
+    from agentworld_node.cli.commands.restore import open_bucket  # what reads buckets is slow to import
+
+    async with open_bucket(bucket, documents_in(files), region=region, genesis_hash=genesis_hash) as (found, _):
+        yield found

@@ -1,0 +1,361 @@
+"""Command ``governance``: directories and revocations that several people sign, also without a network."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import re
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, cast
+
+import typer
+
+from agentworld_client import keys as key_files
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.files import write_whole
+from agentworld_core.errors import InvalidField
+from agentworld_core.ids import check_key_id
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import (
+    DirectoryChanges,
+    check_proposal,
+    is_shared,
+    key_entry,
+    next_directory,
+    trusted_key_ids,
+)
+from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
+from agentworld_core.membership.parties import check_shares, key_names, majority, parties, without
+from agentworld_core.membership.party_cards import CARD, Card, read_card
+from agentworld_core.messages import Directory, Genesis, Revocation
+from agentworld_core.signing import Ed25519Signer
+from agentworld_core.text_input import decode_text
+from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, command, command_group
+from agentworld_node.cli.governance_keys import latest_directory
+from agentworld_node.cli.local_worlds import folder_behind, local_worlds
+from agentworld_node.cli.output import Output, console, print_pairs
+from agentworld_node.cli.signing_prompt import confirm, own_directory, print_risks, with_own_names
+from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder, locked
+from agentworld_node.util.input_files import read_file, typed_text
+
+governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
+prepare_app = command_group("prepare", "Write a document that governance is to sign.", within=governance_app)
+
+Files = Annotated[list[Path], typer.Argument(metavar="FILE…", help="A document to sign, or several copies of one.")]
+Out = Annotated[Path | None, typer.Option("--out", help="The file to write; default: named after the document.")]
+Reason = Annotated[str, typer.Option("--reason", "-r", help="Why, for people and for the record.")]
+Threshold = Annotated[
+    int | None, typer.Option("--threshold", min=1, help="How many parties must sign; default: more than half.")
+]
+CardArgument = typer.Argument(metavar="CARD", help="The file of a card, or its text.")
+MAX_CARD_BYTES = 1024 * 1024
+ONE_GENESIS = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
+
+
+@command(prepare_app)
+async def revoke(
+    key_id: Annotated[str, typer.Argument(metavar="KEY_ID", help="The key that must never count again.")],
+    *,
+    reason: Reason = "unspecified",
+    out: Out = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write the revocation of a key."""
+    latest = await latest_directory(gateway)
+    statement = Revocation(
+        world_id=latest.world_id,
+        key_id=check_key_id(key_id, field="KEY_ID"),
+        reason=typed_text(reason, field="--reason"),
+        revoked_at_ms=unix_ms(),
+        requester_id="governance",
+        signatures=(),
+    )
+    return prepared(Draft(document=statement, current=latest, names=key_names(latest)), out)
+
+
+@command(prepare_app)
+async def directory(
+    add: Annotated[
+        list[str] | None, typer.Option("--add-key", metavar="PUBLIC_KEY", help="A public key that is to govern too.")
+    ] = None,
+    remove: Annotated[
+        list[str] | None, typer.Option("--remove-key", metavar="KEY_ID", help="A governance key that is to go.")
+    ] = None,
+    threshold: Annotated[int | None, typer.Option("--threshold", min=1, help="How many keys must sign.")] = None,
+    *,
+    reason: Reason = "change governance",
+    out: Out = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write the next epoch of the directory, with other governance keys or another threshold.
+
+    A world that is run from manifests goes back to what they say: there, change the manifests instead.
+    """
+    latest, gone = await latest_directory(gateway), remove or []
+    for key_id in gone:
+        if key_id not in [key.key_id for key in latest.governance]:
+            raise InvalidField("is no governance key", field="--remove-key", value=key_id, remedy="see keys list")
+    added = [key_entry(_public_key(text), 1) for text in add or ()]
+    changes = DirectoryChanges(
+        governance=[*(key for key in latest.governance if key.key_id not in gone), *added],
+        governance_threshold=threshold,
+        reason=typed_text(reason, field="--reason"),
+    )
+    return _proposed(latest, changes, out)
+
+
+@command(prepare_app)
+async def admit(
+    card: Annotated[str, CardArgument],
+    *,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Let it take the place of the party of this name, whose keys are lost.")
+    ] = False,
+    threshold: Threshold = None,
+    out: Out = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write the next epoch of a shared world, with one more party.
+
+    It counts when enough parties have signed it, and the newcomer has joined and caught up.
+    """
+    new, latest = given_card(card), await latest_directory(gateway)
+    if not is_shared(latest):
+        remedy = "found one with others: `agentworld found`"
+        raise InvalidField(
+            "belongs to one home, and admits no party", field="world", value=latest.world_id, remedy=remedy
+        )
+    if (new.party in parties(latest)) != replace:
+        says = "is no party yet" if replace else "is a party already"
+        remedy = "leave --replace out" if replace else "ask for a card with another name; for new keys give --replace"
+        raise InvalidField(says, field="CARD", value=new.party, remedy=remedy)
+    rest = without(latest, [new.party] if replace else [])
+    changes = DirectoryChanges(
+        members=[*(rest.members or ()), *new.members],
+        governance=[*(rest.governance or ()), new.governance],
+        reason=f"{'replace' if replace else 'admit'} {new.party}",
+    )
+    return _proposed(latest, _with_threshold(latest, changes, threshold), out)
+
+
+@command(prepare_app)
+async def remove(
+    name: Annotated[list[str], typer.Argument(metavar="NAME…", help="A party, or a single validator.")],
+    *,
+    threshold: Threshold = None,
+    out: Out = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write the next epoch without a party or a validator. Those that your own manifests name leave by these."""
+    latest = await latest_directory(gateway)
+    changes = dataclasses.replace(without(latest, name), reason=f"remove {', '.join(name)}"[:256])
+    return _proposed(latest, _with_threshold(latest, changes, threshold), out)
+
+
+def given_card(given: str) -> Card:
+    """Returns the card in a file, or the one that was pasted."""
+    if CARD in given.lower() and len(given) > 255:
+        return read_card(given, field="CARD")
+    return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
+
+
+def _with_threshold(latest: Directory, changes: DirectoryChanges, given: int | None) -> DirectoryChanges:
+    """Returns a change of parties with a threshold: a majority stays one, and any other number stays while it can."""
+    count, before = len(list(changes.governance or ())), latest.governance_threshold
+    is_majority = is_shared(latest) and before == majority(len(latest.governance))
+    usual = majority(count) if is_majority else min(before, count)
+    return dataclasses.replace(changes, governance_threshold=given or usual)
+
+
+def _proposed(latest: Directory, changes: DirectoryChanges, out: Path | None) -> Answer:
+    proposed = next_directory(latest, changes, now_ms=unix_ms())
+    if is_shared(latest):
+        proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + WAITS_MS)
+        check_shares(proposed)
+    check_proposal(latest, proposed)
+    return prepared(Draft(document=proposed, current=latest, names=key_names(proposed) | key_names(latest)), out)
+
+
+@command(governance_app)
+def sign(
+    file: Files,
+    *,
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            "--key", "-k", help="Your governance key: its private key file. A party on this machine needs none."
+        ),
+    ] = None,
+    output: OutputOption = Output.table,
+) -> Answer:
+    """Show what a document says, and add your signature to it. It needs no network.
+
+    Of several copies, the first gets the signatures of all. A complete genesis stays unchanged, because another
+    signature would change its hash.
+    """
+    draft = _read(file)
+    signers = [key_files.load(key)] if key else _keys_here(draft, file[0])
+    own = None
+    if isinstance(draft.document, Revocation):
+        own = own_directory(draft.document.world_id, [signer.key_id for signer in signers])
+    draft = with_own_names(draft, own)
+    if not draft.is_final:
+        confirm(draft, output, own)
+    draft = write_draft(file[0], functools.reduce(Draft.signed, signers, draft))
+    return _answer(draft, file[0], "signed")
+
+
+def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
+    """Returns the keys for a document of the party in whose folder it lies, else of the one party of this machine."""
+    folders = [world.folder for world in local_worlds()] if draft.is_shared else []
+    folders = [folder for folder in folders if _unsigned(folder) == file.absolute().parent] or folders
+    held = [[one for one in WorldFolder(folder).all_signers() if draft.may_sign(one.key_id)] for folder in folders]
+    found = [signers for signers in held if signers]
+    if len(found) != 1:
+        says = "several parties of this machine may sign it" if found else "no party of this machine may sign it"
+        raise InvalidField(f"is required: {says}", field="--key", remedy="give the file of your governance key")
+    return found[0]
+
+
+@command(governance_app)
+async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Hand a document in: to a node, or, while it lacks signatures, to where a world of this machine keeps it.
+
+    In a shared world the nodes carry it to all parties. In another the exit code is 1 when it lacks signatures and its
+    world runs elsewhere.
+    """
+    draft = _read(file)
+    if not draft.lacks() and not isinstance(draft.document, Genesis):
+        async with GatewayClient(gateway) as client:
+            if isinstance(draft.document, Directory):
+                await client.publish_directory(draft.document)
+            else:
+                await client.publish_revocation(draft.document)
+        return _answer(draft, file[0], "submitted")
+    folder = folder_behind(gateway)
+    place = file[0] if folder is None else _unsigned(folder) / draft.file_name
+    if place.exists() and place not in file:
+        draft = _read([*file, place])
+    if isinstance(draft.document, Revocation):
+        draft = with_own_names(draft, own_directory(draft.document.world_id))
+    if draft.is_shared and not isinstance(draft.document, Genesis):
+        if not draft.document.signatures:
+            remedy = f"agentworld governance sign {shlex.quote(str(file[0]))}"
+            raise InvalidField("nobody has signed it yet", field=str(file[0]), remedy=remedy)
+        async with GatewayClient(gateway) as client:
+            await client.offer_draft(draft.document)
+        if folder is not None:
+            write_draft(place, draft)  # nodes forget it in a minute, and without a quorum no home takes it from them
+        return _answer(draft, file[0], "offered")
+    draft = write_draft(place, draft)
+    return _answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
+
+
+def _public_key(text: str) -> bytes:
+    if re.fullmatch("[0-9a-f]{64}", text) is None:
+        remedy = "give the 64 hex digits that `agentworld keys show FILE` prints"
+        raise InvalidField("is not a public key", field="--add-key", value=text, remedy=remedy)
+    return bytes.fromhex(text)
+
+
+def _read(files: Sequence[Path]) -> Draft:
+    """Returns the document of the first file, with the signatures of all."""
+    first, *copies = (read_draft(read_file(path), file=str(path)) for path in files)
+    for path, copy in zip(files[1:], copies, strict=True):
+        if not same_document(first, copy):
+            raise InvalidField(f"is another document than {files[0]}", field=str(path), remedy="sign them one by one")
+        if first.is_shared and first.is_final and copy.is_final and first.document != copy.document:
+            hashes = " and ".join(genesis_hash(cast("Genesis", item.document)) for item in (first, copy))
+            raise InvalidField(
+                f"was completed separately from another copy, so there are two genesis hashes: {hashes}",
+                field=str(path),
+                remedy="give all parties the same copy; if a party already runs, use the one that it has",
+            )
+        first = first.merged(copy)
+    return first
+
+
+def write_draft(path: Path, draft: Draft) -> Draft:
+    """Write a document to a file, and return the document that the file then holds.
+
+    If the file holds a complete copy of the same genesis, it stays unchanged. Others may have completed that copy while
+    this signer was reading the prompt, and parties may be using its hash already.
+    """
+    try:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        # There the home of a world writes too.
+        with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
+            stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
+            if stored is not None and stored.is_final and same_document(stored, draft):
+                return stored
+            write_whole(path, draft.encode(), mode=0o600)
+    except OSError as error:
+        raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
+    return draft
+
+
+def _stored_draft(path: Path) -> Draft | None:
+    """Return the document in a file that is about to be overwritten, or None if it does not hold one."""
+    try:
+        return read_draft(path.read_bytes(), file=str(path))
+    except (FileNotFoundError, InvalidField):
+        return None
+
+
+def prepared(draft: Draft, out: Path | None) -> Answer:
+    """Writes a document that is to be signed, and returns what to do with it."""
+    path = out or Path(draft.file_name)
+    write_draft(path, draft)
+    return _answer(draft, path, "prepared")
+
+
+def _answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
+    missing = draft.missing()
+    then = "" if state == "submitted" else _next(draft, path, state)
+    facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
+    if isinstance(draft.document, Genesis) and draft.is_final:
+        facts["genesis_hash"] = genesis_hash(draft.document)
+        then += f"\n{ONE_GENESIS}" if draft.is_shared else ""
+
+    def for_people() -> None:
+        print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])
+        if state == "prepared":
+            _warn(draft)
+        console.print(then, markup=False)
+
+    return Answer(facts, for_people, exit_code=exit_code)
+
+
+def _next(draft: Draft, path: Path, state: str) -> str:
+    """Returns what is to be done with a document that has not been submitted, for people."""
+    missing, file = draft.missing(), shlex.quote(str(path))
+    is_at_home = path.absolute().parent in [_unsigned(world.folder) for world in local_worlds()]
+    if missing and draft.is_shared and not isinstance(draft.document, Genesis):
+        then = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
+        carried = "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
+        return f"signatures that are missing: {missing}\n{carried if state == 'offered' or is_at_home else then}"
+    if missing:
+        return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
+    if is_at_home:
+        return "enough have signed it: its world takes it from there"
+    if state == "merged":  # no node takes a genesis
+        return "enough have signed it\nnext: put it back where its world keeps it"
+    return f"enough have signed it\nnext: agentworld governance submit {file}"
+
+
+def _unsigned(folder: Path) -> Path:
+    """Returns where a world of this machine keeps what waits for signatures."""
+    return folder.absolute() / UNSIGNED
+
+
+def _warn(draft: Draft) -> None:
+    """Prints the risks of a directory, or that the world trusts no key which a revocation names: it may be mistyped."""
+    said, current = draft.document, draft.current
+    if isinstance(said, Directory):
+        print_risks(said)
+    if isinstance(said, Revocation) and current is not None and said.key_id not in trusted_key_ids(current):
+        console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")

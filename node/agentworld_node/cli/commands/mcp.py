@@ -1,0 +1,160 @@
+"""Commands ``mcp`` and ``records``: language models as agents, and what they have read and done."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client.agent import ConnectedAgent, connect
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+from agentworld_client.mcp.transcript import check, state_reader
+from agentworld_client.util.extras import need_extra
+from agentworld_client.util.os_errors import raise_open_files, reason_of
+from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.ordering.rate import RateLimit
+from agentworld_node.cli.app import DEFAULT_GATEWAY, NOT_VERIFIED, Answer, Gateway, OutputOption, app, command
+from agentworld_node.cli.commands.verify import SourceOption, open_source
+from agentworld_node.cli.output import Output, errors, print_error, print_json, print_rows
+
+PATIENCE = 20
+"""Seconds for a gateway that does not answer, after which a model is told so."""
+
+
+@command(app)
+async def mcp(
+    agents: Annotated[
+        list[str], typer.Option("--agent", "-a", metavar="ID", help="The agent; with --http several, also with commas.")
+    ],
+    *,
+    port: Annotated[
+        int | None, typer.Option("--http", min=0, max=65535, metavar="PORT", help="Serve on 127.0.0.1; 0: a free port.")
+    ] = None,
+    key: Annotated[
+        Path | None, typer.Option("--key", "-k", metavar="FILE", help="A key file; default: one kept for each agent.")
+    ] = None,
+    record: Annotated[
+        Path | None, typer.Option(metavar="FOLDER", help="Write what each reads and does, with its hash in the ledger.")
+    ] = None,
+    model: Annotated[str, typer.Option(metavar="NAME", help="Which model plays, for the record.")] = "",
+    limit: Annotated[int, typer.Option(min=1, help="Calls a second for each agent; four times as many at once.")] = 5,
+    refusals_as_results: Annotated[
+        bool, typer.Option("--refusals-as-results", help="Return a refusal as a normal result, not as a tool error.")
+    ] = False,
+    renew: Annotated[
+        bool, typer.Option("--renew", help="Revoke the agents' tokens and print new ones; without --http, then exit.")
+    ] = False,
+    gateway: Gateway = DEFAULT_GATEWAY,
+    output: OutputOption = Output.table,
+) -> None:
+    """Let language models live in a world, by the Model Context Protocol: they look, wait, speak and act.
+
+    Without --http it serves the client that has started it, on standard input and output. With --http it prints its
+    address and a token for each agent, and serves until it is interrupted. Agents that are new are registered.
+    """
+    need_extra("mcp", "mcp")
+    from agentworld_client.mcp.server import listen, serving, url_of
+
+    names = [name.strip() for some in agents for name in some.split(",")]
+    if port is None and len(names) > 1 and not renew:
+        raise InvalidField("can be only one on standard input and output", field="--agent", remedy="add --http 0")
+    if model and record is None:
+        raise InvalidField("only names the model in a record", field="--model", remedy="add --record FOLDER")
+    raise_open_files()
+    rate = RateLimit(per_second=limit, burst=4 * limit)
+    async with AsyncExitStack() as stack:
+        listening = None if port is None else stack.enter_context(listen(port, field="--http"))
+        found = await stack.enter_async_context(connect(gateway, key=key, agents=names, patience=PATIENCE))
+        if renew:
+            for agent in found:
+                renew_token(agent)
+            if listening is None:
+                await _print_renewed_tokens(found, output)
+                return
+        elif listening is not None and key is None:  # a key file may have a token from an earlier world
+            await asyncio.gather(*map(create_secret_if_new, found))
+        # A client on standard input waits for the answer to `initialize`, which must not depend on a commit.
+        server = await stack.enter_async_context(
+            serving(
+                found,
+                record=record,
+                model=model,
+                limit=rate,
+                refusals_as_results=refusals_as_results,
+                wait_to_join=listening is not None,
+            )
+        )
+        work = asyncio.create_task(server.on_stdio() if listening is None else server.on_http(listening))
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, work.cancel)
+        if listening is not None:
+            _print_tokens(url_of(listening), server.tokens, output)
+        elif sys.stdin.isatty():
+            errors.print("[dim]this waits for an MCP client to write to it; for an address, add --http 0[/]")
+        await _until_first_ends(work, server.following)
+
+
+async def _until_first_ends(work: asyncio.Task[None], following: asyncio.Task[None]) -> None:
+    """Wait until one of the tasks ends, then stop ``work``, and raise the error of a task that has failed."""
+    done, _ = await asyncio.wait([work, following], return_when=asyncio.FIRST_COMPLETED)
+    work.cancel()
+    await asyncio.wait([work])
+    for task in done:
+        if not task.cancelled():
+            task.result()
+
+
+async def _print_renewed_tokens(agents: list[ConnectedAgent], output: Output) -> None:
+    world = genesis_hash(await agents[0].client.genesis())
+    tokens = {agent.id: current_token(agent, world) for agent in agents}
+    if output is Output.json:
+        print_json({"tokens": tokens})
+    else:
+        print_rows(["Agent", "Header"], [(name, f"Authorization: Bearer {token}") for name, token in tokens.items()])
+
+
+def _print_tokens(url: str, tokens: dict[str, str], output: Output) -> None:
+    if output is Output.json:
+        print_json({"url": url, "tokens": tokens})
+    else:
+        rows = [(name, url, f"Authorization: Bearer {token}") for name, token in tokens.items()]
+        print_rows(["Agent", "Address", "Header"], rows)
+
+
+@command(app)
+async def records(
+    files: Annotated[
+        list[Path], typer.Argument(metavar="FILE…", help="Files or folders of `agentworld mcp --record`.")
+    ],
+    gateway: Gateway = DEFAULT_GATEWAY,
+    output: OutputOption = Output.table,
+    source: SourceOption = None,
+) -> Answer:
+    """Check records of what models read and did: their hashes, and each action, against the ledger.
+
+    The ledger is that of --gateway, or the archive or data folder of --source.
+
+    Exit code 4 when a record is not the one that its agent has sealed. Unsealed lines are those behind the last hash.
+    """
+    found: list[dict[str, Any]] = []
+    files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]
+    async with open_source(source) if source else GatewayClient(gateway) as ledger:
+        read_state = await state_reader(ledger)
+        try:
+            found += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
+        except OSError as error:
+            remedy = "name a file AGENT.jsonl, or a folder that has some"
+            raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
+        except (HashMismatch, WrongWorld) as error:
+            print_error(error, output)
+            raise typer.Exit(NOT_VERIFIED) from None
+    rows = [[one[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for one in found]
+    columns = ["File", "Agent", "Sealed lines", "Actions", "Unsealed lines", "Hash in object"]
+    return Answer({"records": found}, lambda: print_rows(columns, rows))

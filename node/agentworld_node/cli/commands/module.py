@@ -1,0 +1,248 @@
+"""Command ``module``: check and run a module without a world."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client.util.files import write_whole
+from agentworld_core.codec import Value, decode_value, encode_value
+from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
+from agentworld_core.hashing import content_id
+from agentworld_core.text_input import decode_text
+from agentworld_core.world.modules.manifest import ENTRIES, REDUCER, SYSTEM_LIMITS
+from agentworld_core.world.modules.output import split_answers
+from agentworld_core.world.modules.sandbox import (
+    MAX_MEMORY_BYTES,
+    CallFailed,
+    CallLimits,
+    CallResult,
+    InvalidModule,
+    ModuleCall,
+    Readable,
+)
+from agentworld_node.cli.app import Answer, command, command_group, typed
+from agentworld_node.cli.module_files import Settings, parameters_of, read_code, read_module
+from agentworld_node.cli.module_files import build as build_module
+from agentworld_node.cli.module_fixture import ModuleWorld
+from agentworld_node.cli.output import parse, print_pairs, render
+from agentworld_node.cli.registry import print_line
+from agentworld_node.util.input_files import read_file
+
+module_app = command_group(
+    "module", "The modules of a world: try one without a world, bring it in, and look at those in force."
+)
+
+ModuleFile = Annotated[Path, typer.Argument(help="Rules in Python, or a WebAssembly module.", metavar="FILE")]
+Entry = Annotated[str, typer.Option("--entry", "-e", help="The export to call: reduce, or call of a pure module.")]
+InputFile = Annotated[
+    Path, typer.Option("--input", "-i", help="The input: a JSON document, or else the bytes as they are.")
+]
+_Call = Callable[[str, bytes], CallResult]
+
+
+class ModuleRunFailed(AgentWorldError):
+    """A module that was tried ended without a result."""
+
+    code = "module_call_failed"
+
+
+@command(module_app)
+def build(
+    script: Annotated[Path, typer.Argument(metavar="FILE", help="Rules in Python, or WebAssembly.")],
+    into: Annotated[Path | None, typer.Option("--into", metavar="FOLDER", help="Default: that of the script.")] = None,
+    settings: Settings = None,
+) -> Answer:
+    """Make a module of rules in Python: RULES.wasm, and its manifest RULES.json beside it.
+
+    Of WebAssembly it makes a copy in another folder, with what RULES.description.json says as a part of the code.
+    """
+    is_compiled = script.suffix.lower() == ".wasm"
+    if is_compiled and (into or script.parent).resolve() == script.parent.resolve():
+        raise InvalidField("must be another folder than that of the module", field="--into", remedy="such as dist")
+    parameters = parameters_of([script], settings).get(script)
+    built = read_module(script) if is_compiled else build_module(script, parameters)
+    manifest = built.manifest
+    file = (into or script.parent) / f"{script.stem}.wasm"
+    beside = file.with_suffix(".json")
+    try:
+        if beside.exists() and b"interface_version" not in beside.read_bytes():
+            raise InvalidField(
+                "is there already, and no manifest", field="--into", value=beside, remedy="name a folder"
+            )
+        file.parent.mkdir(parents=True, exist_ok=True)
+        write_whole(file, built.code)
+        write_whole(beside, json.dumps(manifest, indent=2).encode() + b"\n")
+    except OSError as error:
+        raise InvalidField(f"cannot be written: {error.strerror}", field="--into", value=file) from error
+    listens = {name: kinds for item in manifest["subscriptions"] for name, kinds in item.items() if name != "stage"}
+    found = {"module": str(file), "manifest": str(beside), "bytes": len(built.code), **listens}
+
+    def for_people() -> None:
+        shown = {name: ", ".join(value) if isinstance(value, list) else value for name, value in found.items()}
+        print_pairs(str(manifest["module_id"]), [(name.replace("_", " "), value) for name, value in shown.items()])
+        print_line(f"next: {typed('module', 'publish', file)}")
+
+    return Answer(found, for_people)
+
+
+@command(module_app)
+def check(file: ModuleFile, entry: Entry = "reduce") -> Answer:
+    """Tell whether a world would take this file as a module, and the hash that its manifest must name."""
+    from agentworld_sandbox import WasmSandbox
+
+    code = read_code(file)
+    sandbox = WasmSandbox()
+    sandbox.check(code, (entry,))
+    batch_entry = f"{entry}_batch"
+    try:
+        sandbox.check(code, (batch_entry,))
+    except InvalidModule:
+        batch_entry = ""
+    found = {"wasm_hash": content_id(code), "bytes": len(code), "entry": entry, "batch_entry": batch_entry}
+    return Answer(found, lambda: print_pairs(str(file), {**found, "batch_entry": batch_entry or "none"}.items()))
+
+
+@command(module_app, "run")
+def run_module(
+    file: ModuleFile,
+    input_file: InputFile,
+    entry: Entry = "reduce",
+    state: Annotated[
+        Path | None, typer.Option("--state", help="Where the state is between calls; made by the first one.")
+    ] = None,
+    world: Annotated[
+        Path | None, typer.Option("--world", help="JSON with rows and agents by their keys. Rows are kept there.")
+    ] = None,
+    fuel: Annotated[int, typer.Option("--fuel", min=0, help="Fuel of the call.")] = 10_000_000,
+) -> Answer:
+    """Call a module once and print its output, the fuel it used, or how it failed.
+
+    In a JSON input {"$hex": "00ff"} stands for bytes and {"$cbor": ...} for the bytes of an encoded value. A world is
+    such as {"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold": 5}}.
+    """
+    given, around = _input(input_file, state, entry), ModuleWorld(world)
+    result = _caller(read_code(file), fuel, around.reader())(entry, given)
+    output = _decoded(result.output)
+    if state is not None:
+        _keep_state(state, result.output)
+    around.keep(given, output)
+    shown = render(output)
+
+    def for_people() -> None:
+        print_pairs("call", [("fuel used", result.fuel_used), ("output bytes", len(result.output))])
+        print_line(json.dumps(shown, indent=2, ensure_ascii=False))
+
+    return Answer({"fuel_used": result.fuel_used, "output": shown}, for_people)
+
+
+@command(module_app)
+def compare(
+    file: ModuleFile,
+    input_file: InputFile,
+    entry: Entry = "reduce",
+    items: Annotated[int, typer.Option("--items", min=1, max=4096, help="How many of the input to give it.")] = 100,
+) -> Answer:
+    """Give the entry for batches the same input many times, and fail unless it answers what single calls answer.
+
+    The fuel is 10,000,000 units, the most that a manifest can allow.
+    """
+    call = _caller(read_code(file), SYSTEM_LIMITS.max_gas)
+    found = _compared(call, entry, given=_input(input_file, None), items=items)
+    return Answer(found, lambda: print_pairs("the same outputs", found.items()))
+
+
+def _caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
+    """Returns what calls an entry of the module with an input; ``world`` is what it reads."""
+    from agentworld_sandbox.sandbox import MAX_OUTPUT_BYTES, WasmSandbox
+
+    sandbox = WasmSandbox(max_fuel=fuel, names_functions=True)
+    limits = CallLimits(fuel=fuel, memory_bytes=MAX_MEMORY_BYTES, output_bytes=MAX_OUTPUT_BYTES)
+
+    def call(entry: str, given: bytes) -> CallResult:
+        sandbox.check(code, (entry,))
+        try:
+            call = ModuleCall(artifact=content_id(code), entry=entry, input=given, limits=limits, world=world)
+            return sandbox.call(call)
+        except CallFailed as failed:
+            says = failed.text or f"{failed.reason_code}: {failed.message}"
+            raise ModuleRunFailed(f"{entry}: {says}") from None
+
+    return call
+
+
+def _compared(call: _Call, entry: str, *, given: bytes, items: int) -> dict[str, Any]:
+    """Gives the entry for batches so many of an input; says how many it has answered, and what that and calls cost.
+
+    Raises ModuleRunFailed unless the answers are those of as many calls of the entry itself.
+    """
+    value = decode_value(given)
+    kind = next((name for name in ("action", "event") if isinstance(value, dict) and name in value), None)
+    if kind is None or not isinstance(value, dict):
+        raise InvalidField("must be a map with an action or an event to be given in a batch", field="--input")
+    shared = {key: item for key, item in value.items() if key != kind}
+    if isinstance(ctx := shared.get("ctx"), dict):
+        shared["ctx"] = {key: item for key, item in ctx.items() if key not in ("trace_id", "origin")}
+    together = call(f"{entry}_batch", encode_value({**shared, f"{kind}s": [value[kind]] * items}))
+    answers = split_answers(together.output, most=items)
+    if answers is None:
+        raise ModuleRunFailed(f"{entry}_batch: has not answered with a list of 1 to {items} outputs")
+    fuel = 0
+    for number, answer in enumerate(answers, 1):
+        single = call(entry, encode_value(value))
+        fuel += single.fuel_used
+        if single.output != answer:
+            raise ModuleRunFailed(f"{entry}_batch: answer {number} is another one than {entry} gives")
+        after = _decoded(single.output)
+        if isinstance(after, dict) and "new_state" in after and "state" in value:
+            value["state"] = after["new_state"]
+    return {"items": items, "answers": len(answers), "fuel_of_batch": together.fuel_used, "fuel_of_calls": fuel}
+
+
+def _input(file: Path, state: Path | None, entry: str = "") -> bytes:
+    content = read_file(file, field="--input")
+    is_json = _is_json(file, content)
+    if not is_json and state is None:
+        return content
+    try:
+        value = parse(content, field="--input") if is_json else decode_value(content)
+    except MalformedEncoding as error:
+        raise InvalidField(f"cannot hold a state: {error}", field="--input") from error
+    if state is not None:
+        if not isinstance(value, dict):
+            raise InvalidField("must be a map to hold a state", field="--input")
+        value["state"] = read_file(state, field="--state") if state.exists() else b""
+    elif entry == ENTRIES[REDUCER] and isinstance(value, dict):
+        value.setdefault("state", b"")  # as in the first call in a world
+    return encode_value(value)
+
+
+def _is_json(file: Path, content: bytes) -> bool:
+    """True for a JSON document by its name, or by its beginning: no encoded value that fits a call begins so."""
+    if file.suffix.lower() == ".json":
+        return True
+    try:
+        return decode_text(content, field="--input").lstrip().startswith(("{", "["))
+    except InvalidField:
+        return False
+
+
+def _keep_state(file: Path, output: bytes) -> None:
+    value = _decoded(output)
+    if isinstance(value, dict) and isinstance(new_state := value.get("new_state"), bytes):
+        try:
+            write_whole(file, new_state)
+        except OSError as error:
+            raise InvalidField(f"cannot be written: {error.strerror}", field="--state", value=file) from error
+
+
+def _decoded(output: bytes) -> Value:
+    """Returns what the output encodes; bytes that are no deterministic encoding stay what they are."""
+    try:
+        return decode_value(output)
+    except MalformedEncoding:
+        return output

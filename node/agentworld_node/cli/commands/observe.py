@@ -1,0 +1,153 @@
+"""Commands ``observe`` and ``show``: a node of one's own that follows a world from anywhere, or a recording of it."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import signal
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from agentworld_client.util.os_errors import LoopErrors, raise_open_files
+from agentworld_core.errors import AgentWorldError
+from agentworld_node.cli.app import INTERRUPTED, NODE_DATA, Answer, OutputOption, app, command, typed_hash
+from agentworld_node.cli.foreground import configure_logging
+from agentworld_node.cli.output import Output, console, errors, print_json, print_pairs
+from agentworld_node.cli.registry import print_line
+
+if TYPE_CHECKING:
+    from agentworld_node.observer import SyncReport
+
+_OPTIONS = {"genesis_file": "--genesis-file", "http_port": "--port", "data_folder": NODE_DATA[0]}
+"""What the fields of a node's configuration are called here."""
+
+
+@command(app)
+async def observe(
+    world: Annotated[str, typer.Option("--world", help="The id of the world.")],
+    genesis_hash: Annotated[
+        str, typer.Option("--genesis-hash", metavar="HASH", help="Hash of the genesis that you trust.")
+    ],
+    peer: Annotated[
+        list[str],
+        typer.Option(
+            "--peer",
+            metavar="ADDRESS",
+            help="A node of the world: HOST:PORT, or a multiaddress such as /ip4/192.0.2.7/tcp/4001/p2p/ID; may be"
+            " repeated. It is the port for other nodes, not that of the gateway.",
+        ),
+    ],
+    *,
+    genesis: Annotated[
+        Path | None,
+        typer.Option("--genesis-file", "--genesis", metavar="FILE", help="The genesis, for peers that do not give it."),
+    ] = None,
+    data_folder: Annotated[
+        Path | None,
+        typer.Option(
+            NODE_DATA[0],
+            "--data-folder",
+            metavar="FOLDER",
+            help="Folder to keep, and to go on from; default: one that is removed.",
+        ),
+    ] = None,
+    host: Annotated[str, typer.Option("--host", help="Address to serve on; 0.0.0.0: all of them.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
+    replay: Annotated[
+        bool, typer.Option("--replay", help="Execute every block from the first on, instead of a start at a snapshot.")
+    ] = False,
+    once: Annotated[bool, typer.Option("--once", help="End with a report when the newest block is reached.")] = False,
+    output: OutputOption = Output.table,
+) -> Answer | None:
+    """Watch a world from anywhere, trusting nothing but the hash of its genesis.
+
+    Fetches the genesis from a peer, checks signatures and certificates, follows the world, and serves its state and
+    events like any node, for `agentworld follow --gateway` and all other commands that read. Its address shows the
+    world in a browser. It takes no actions.
+    """
+    # Late, because it brings the network in, which takes its time.
+    from agentworld_node import observer
+
+    _become_node()
+    trusted = typed_hash(genesis_hash, field="--genesis-hash")
+    origin = observer.Origin(world_id=world, genesis_hash=trusted, peers=peer, genesis_file=genesis)
+    try:
+        async with observer.observe(
+            origin, folder=data_folder, http_host=host, http_port=port, replay=replay
+        ) as running:
+            if once:
+                report = await running.sync()
+                return Answer(dataclasses.asdict(report), lambda: _print_report(world, report))
+            errors.print(f"world {world} is served on {running.url}; see it there in a browser", markup=False)
+            async for report in running.follow():
+                _print_head(report, output)
+    except asyncio.CancelledError:
+        raise typer.Exit(INTERRUPTED) from None
+    except AgentWorldError as error:
+        error.field = _OPTIONS.get(error.field or "", error.field)
+        raise
+    return None
+
+
+@command(app)
+async def show(
+    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` or `World.export` has written.")],
+    *,
+    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
+    output: OutputOption = Output.table,
+) -> None:
+    """Look at an archive in a browser, on the page of a world, until Ctrl-C.
+
+    Every block is verified and executed again; the page is there at once, and follows.
+    """
+    from agentworld_node import playback as recording
+
+    _become_node()
+
+    def ready(url: str) -> None:
+        if output is Output.json:
+            print_json({"gateway": url})
+        else:
+            print_line(f"see it in a browser, until Ctrl-C: {url}")
+
+    try:
+        await recording.show(recording.piped() if str(file) == "-" else recording.archived(file), port, ready)
+    except asyncio.CancelledError:
+        return
+    except AgentWorldError as error:
+        error.field = _OPTIONS.get(error.field or "", error.field)
+        raise
+
+
+def _become_node() -> None:
+    configure_logging("warning")
+    raise_open_files()
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(LoopErrors().handle)
+    if (task := asyncio.current_task()) is not None:
+        # Not by way of SIGINT, which shells let background jobs ignore.
+        loop.add_signal_handler(signal.SIGTERM, task.cancel)
+
+
+def _print_head(report: SyncReport, output: Output) -> None:
+    if output is Output.json:
+        print_json(dataclasses.asdict(report))
+    else:
+        head = report.head
+        console.print(f"height {head['height']}  block {head['block_hash']}  state root {report.state_root}")
+
+
+def _print_report(world: str, report: SyncReport) -> None:
+    heads = f"{report.drained} came, {report.applied} applied, {report.ignored} known, {report.rejected} refused"
+    print_pairs(
+        f"World {world}",
+        [
+            ("height", report.head["height"]),
+            ("block", report.head["block_hash"]),
+            ("state root", report.state_root),
+            ("signed by", f"{report.head['signers']} validators"),
+            ("heads", heads),
+        ],
+    )

@@ -1,0 +1,70 @@
+"""Command ``share``, and what ``--share`` of other commands does."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import urlsplit
+
+import typer
+
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_node.cli.app import Answer, Data, app, command
+from agentworld_node.cli.local_worlds import named_folder, only_running
+from agentworld_node.cli.output import console
+from agentworld_node.cli.world_view import print_links
+from agentworld_node.supervisor.client import ControlClient
+from agentworld_node.supervisor.lockfile import running_supervisor
+from agentworld_node.supervisor.share_links import Wish
+
+AT_VARIABLE = "AGENTWORLD_SHARE_AT"
+Share = Annotated[bool, typer.Option("--share", help="Invite others of this network, as `agentworld share` does.")]
+_AT = "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
+_CERTIFICATE = "Print the certificate of the shared world as PEM, for clients that must trust it. Changes nothing."
+
+
+@command(app)
+async def share(
+    world: Annotated[str | None, typer.Argument(help="The World's name; not needed when one runs here.")] = None,
+    data: Data = None,
+    at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT)] = "",
+    public: Annotated[str, typer.Option("--public", metavar="URL", help="Address of your proxy with TLS.")] = "",
+    renew: Annotated[bool, typer.Option("--renew", help="Make new links; the old ones end at once.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Let nobody in any more; the world goes on.")] = False,
+    certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE)] = False,
+) -> Answer:
+    """Invite others into a world that runs on this machine: one link to look, one to play, and a QR code.
+
+    Who has no link gets nothing. Sharing ends when the world stops; the next time, the links are the same.
+    """
+    folder = named_folder(world, data) if world else data or only_running(then="share")
+    if certificate:
+        if public or renew or off:
+            raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
+        return await _certificate(folder)
+    return await invite(folder, Wish(at=at, public=public, renew=renew, off=off))
+
+
+async def _certificate(folder: Path) -> Answer:
+    from agentworld_node.supervisor.share_certificate import public_pem
+
+    links = (await ControlClient(running_supervisor(folder)).world()).shared
+    if not links:
+        raise NotFound("the world is not shared", remedy="run `agentworld share` first")
+    if "fingerprint" not in links:
+        raise NotFound("the world is shared through a proxy, which has the certificate", field="--certificate")
+    pem = public_pem(folder, urlsplit(links["play"]).hostname or "")
+    return Answer({"certificate": pem}, lambda: sys.stdout.write(pem))
+
+
+def usual_wish() -> Wish:
+    """Returns what ``--share`` asks for."""
+    return Wish(at=os.environ.get(AT_VARIABLE, ""))
+
+
+async def invite(folder: Path, wish: Wish | None = None) -> Answer:
+    """Shares the world that runs in a folder, and returns the links."""
+    links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
+    return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))

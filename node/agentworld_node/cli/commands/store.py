@@ -1,0 +1,234 @@
+"""Command ``store``: check, repair, copy, pins and garbage collection of a data folder."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from rich.markup import escape
+
+from agentworld_node.cli.app import FAILED, NODE_DATA, NOT_VERIFIED, Answer, command, command_group, typed
+from agentworld_node.cli.commands.verify import new_sandbox, open_source
+from agentworld_node.cli.output import console, print_pairs, print_rows
+from agentworld_node.config_files import read_genesis
+from agentworld_node.ledger.waiver import create_waiver
+from agentworld_node.maintenance.check import CheckReport
+from agentworld_node.maintenance.check import check as check_folder
+from agentworld_node.maintenance.copy import copy_folder
+from agentworld_node.maintenance.gc import collect
+from agentworld_node.maintenance.inventory import Amount
+from agentworld_node.maintenance.pins import Pinned, add_pin, list_pins, remove_pin
+from agentworld_node.maintenance.repair import COUNTED
+from agentworld_node.maintenance.repair import repair as repair_folder
+
+store_app = command_group(
+    "store",
+    "Check, mend and copy the data folder of a node, free space in it. For check, repair and gc, stop the node first.",
+)
+pins_app = command_group(
+    "pins", "Pin what must stay whatever else is removed; works while the node runs, too.", within=store_app
+)
+
+DataOption = Annotated[
+    Path,
+    typer.Option(*NODE_DATA, metavar="FOLDER", help="The data folder of a node: the one with its world.sqlite."),
+]
+SHOWN_FINDINGS = 20
+
+
+@command(store_app)
+def check(data: DataOption) -> Answer:
+    """Verify every blob by its hash, and that everything is there which the blocks need. Changes nothing.
+
+    Exit code 4 when something is damaged or missing, 1 when the folder cannot be checked, as while its node runs.
+    """
+    report = check_folder(data)
+    return Answer(report.as_dict(), lambda: _show_check(report, data), exit_code=0 if report.is_whole else NOT_VERIFIED)
+
+
+@command(store_app)
+async def repair(
+    data: DataOption,
+    sources: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--from",
+            metavar="SOURCE",
+            help="A node's URL, another replica's data folder or an archive, to take from. Repeatable.",
+        ),
+    ] = None,
+    genesis: Annotated[
+        Path | None,
+        typer.Option(
+            "--genesis-file",
+            "--genesis",
+            metavar="FILE",
+            help="The genesis document, where the folder has lost its own copy.",
+        ),
+    ] = None,
+    votes_lost: Annotated[
+        bool,
+        typer.Option(
+            "--votes-lost",
+            help="Start an empty vote record. The node recovers its votes from the other members before it signs.",
+        ),
+    ] = False,
+) -> Answer:
+    """Mend what `store check` finds: from other replicas, and by executing blocks again.
+
+    What is put in place hashes to what the blocks ask for, wherever it came from. A damaged file is kept beside the new
+    one. Exit code 4 when something could not be mended; it is listed.
+    """
+    async with AsyncExitStack() as stack:
+        opened = {place: await stack.enter_async_context(open_source(place)) for place in sources or ()}
+        document = None if genesis is None else read_genesis(genesis)
+        report = await repair_folder(
+            data, genesis=document, sources=opened, sandbox=new_sandbox(), votes_lost=votes_lost
+        )
+
+    def for_people() -> None:
+        mended = [(name if name in COUNTED else f"from {name}", count) for name, count in report.mended.items()]
+        print_pairs("Mended", mended or [("nothing", 0)])
+        for note in report.notes:
+            console.print(f"[yellow]note[/] {escape(note)}")
+        _show_check(report.after, data)
+
+    return Answer(report.as_dict(), for_people, exit_code=0 if report.after.is_whole else NOT_VERIFIED)
+
+
+@command(store_app)
+def gc(
+    data: DataOption,
+    max_bytes: Annotated[
+        int | None,
+        typer.Option("--max-bytes", min=0, help="Remove no more than brings the blobs to this size."),
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would be removed, and remove nothing.")] = False,
+    quarantine: Annotated[  # noqa: ARG001
+        bool, typer.Option("--quarantine", hidden=True, help="Of earlier releases: nothing is set aside any more.")
+    ] = False,
+) -> Answer:
+    """Free space: remove blobs that no block, retained snapshot or pin needs, and nothing else.
+
+    Exit code 1 when more than --max-bytes is needed, or when what is needed cannot be found out.
+    """
+    report = collect(data, max_bytes=max_bytes, dry_run=dry_run)
+
+    def for_people() -> None:
+        print_pairs(
+            "Space",
+            [("would be removed" if dry_run else "removed", _amount(report.removed)), ("left", _amount(report.left))],
+        )
+        if report.is_over_limit:
+            console.print(f"[yellow]over the limit[/]: all that is left is needed, more than {max_bytes} bytes")
+
+    return Answer(report.as_dict(), for_people, exit_code=FAILED if report.is_over_limit else 0)
+
+
+@command(store_app)
+def copy(
+    target: Annotated[Path, typer.Argument(metavar="TARGET", help="The folder to make, or an empty one.")],
+    data: DataOption,
+) -> Answer:
+    """Make a whole copy, also while the node runs. Two nodes must never run on copies of one folder."""
+    size = copy_folder(data, target)
+    return Answer({"target": str(target), "bytes": size}, lambda: console.print(f"{target} has {size} bytes"))
+
+
+@command(store_app)
+def resume_voting(data: DataOption) -> Answer:
+    """Let a validator that has lost its votes sign without an answer from every member. The node must be running.
+
+    Such a validator asks all members for its earlier votes, and its status names the ones that have not answered.
+    Bring these back if you can. After this command, the answers of a quorum are enough. If only an absent member
+    holds one of its votes, the validator may then contradict that vote, and be reported for equivocation.
+    """
+    create_waiver(data)
+    message = "The validator votes as soon as a quorum of the members has answered."
+    return Answer({"data_folder": str(data)}, lambda: console.print(message))
+
+
+@command(pins_app)
+def add(
+    target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="A block, a snapshot's manifest, or any blob.")],
+    data: DataOption,
+    note: Annotated[str, typer.Option("--note", help="Why it has to stay.")] = "",
+) -> Answer:
+    """Keep a block with all its parts and its snapshot, a snapshot, or one blob, until the pin is removed."""
+    pinned = add_pin(data, target, note=note)
+
+    def for_people() -> None:
+        facts = [("what", _what(pinned)), ("hash", pinned.pin.hash), ("blobs that stay", pinned.blobs)]
+        print_pairs("Pinned", facts)
+        if pinned.without_snapshot:
+            console.print("[yellow]note[/] the snapshot of this block is no longer stored, and is not part of the pin")
+
+    return Answer(pinned.as_dict(), for_people)
+
+
+@command(pins_app)
+def remove(
+    target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="What was pinned.")], data: DataOption
+) -> Answer:
+    """Remove a pin; what only it kept may then go."""
+    pin = remove_pin(data, target)
+    return Answer({"hash": pin.hash, "removed": True}, lambda: console.print(f"{pin.hash} is no longer pinned"))
+
+
+@command(pins_app, "list")
+def list_all(data: DataOption) -> Answer:
+    """List what is pinned."""
+    pinned = list_pins(data)
+    rows = [(_what(item), item.pin.hash, item.blobs, item.pin.note or None) for item in pinned]
+    return Answer(
+        [item.as_dict() for item in pinned],
+        lambda: print_rows(["What", "Hash", "Blobs", "Note"], rows, empty="nothing is pinned"),
+    )
+
+
+def _what(pinned: Pinned) -> str:
+    return f"{pinned.pin.kind} {pinned.pin.height}" if pinned.pin.height else pinned.pin.kind
+
+
+def _show_check(report: CheckReport, data: Path) -> None:
+    facts: list[tuple[str, object]] = [
+        *([("first block", report.first)] if report.first > 1 else []),
+        ("height", report.height),
+        ("snapshots", ", ".join(map(str, report.snapshots)) or "none"),
+        ("stored", _amount(report.stored)),
+        ("not needed", _amount(report.unreferenced)),
+        ("damaged", report.damaged),
+        ("missing", report.missing),
+    ]
+    rare = [
+        ("damaged, but not needed", report.damaged_unreferenced),
+        ("actions that wait for the next start", report.waiting),
+    ]
+    print_pairs("Data folder", facts + [(name, count) for name, count in rare if count])
+    if report.findings:
+        found = report.findings[:SHOWN_FINDINGS]
+        rows = [(item.problem, item.kind, item.height or None, item.hash) for item in found]
+        print_rows(["Problem", "What", "Height", "Blob"], rows)
+    count = report.damaged + report.missing + report.damaged_unreferenced
+    if count > SHOWN_FINDINGS:
+        console.print(f"and {count - SHOWN_FINDINGS} more; --output json lists up to a thousand")
+    for problem in report.index_problems[:SHOWN_FINDINGS]:
+        console.print(f"[red]rows[/] {escape(problem)}")
+    if report.index_problem_count > SHOWN_FINDINGS:
+        console.print(f"and {report.index_problem_count - SHOWN_FINDINGS} more problems of this kind")
+    if report.pool_problem:
+        console.print(f"[yellow]waiting actions[/] {escape(report.pool_problem)}; the next start sets the file aside")
+    if report.log_problem:
+        console.print(f"[red]blocks[/] {escape(report.log_problem)}")
+    if report.votes_problem:
+        console.print(f"[red]votes[/] {escape(report.votes_problem)}")
+    if report.is_whole:
+        console.print("[green]whole[/]: nothing is damaged, nothing is missing")
+    elif report.is_mendable:
+        console.print(f"mend it: {typed('store', 'repair', NODE_DATA[0], data)}", markup=False)
+
+
+def _amount(amount: Amount) -> str:
+    return f"{amount.blobs} blobs, {amount.bytes} bytes"

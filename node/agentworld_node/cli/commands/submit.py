@@ -1,0 +1,417 @@
+"""Commands ``submit`` and ``status``."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import getpass
+import re
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client import clock_skew
+from agentworld_client import keys as key_files
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.agent_keys import kept
+from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
+from agentworld_client.gateway import GatewayClient, newest
+from agentworld_client.status import NodeStatus
+from agentworld_client.submit import Agent, submit_all
+from agentworld_control.conditions import listing
+from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
+from agentworld_core.ids import id_like
+from agentworld_core.messages import ActionEnvelope, Genesis
+from agentworld_core.signing import Ed25519Signer
+from agentworld_core.text_input import parse_json, parse_json_stream
+from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS
+from agentworld_core.world.state import MAX_NONCE
+from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, app, command
+from agentworld_node.cli.commands.revocations import agreement
+from agentworld_node.cli.completion import complete
+from agentworld_node.cli.local_worlds import world_behind
+from agentworld_node.cli.output import (
+    Output,
+    outcome_text,
+    print_error,
+    print_json,
+    print_pairs,
+    print_rows,
+    value_text,
+)
+from agentworld_node.cli.world_view import print_world
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.util.input_files import read_file, source_name, typed_text
+
+_INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
+_JSON = re.compile(r'[\[{"].*|-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false|null', re.DOTALL)
+
+
+@command(app)
+async def submit(
+    context: typer.Context,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="KIND [PAYLOAD]…",
+            help="Kinds of action, each with a payload as JSON, or with its fields as NAME=VALUE.",
+            autocompletion=complete,
+        ),
+    ] = None,
+    *,
+    key: Annotated[
+        Path | None,
+        typer.Option("--key", "-k", help="The agent's private key file; default: one that is kept for this agent."),
+    ] = None,
+    agent: Annotated[
+        str | None, typer.Option("--agent", "-a", help="The agent's id; default: your login name, as an id.")
+    ] = None,
+    file: Annotated[
+        list[Path] | None,
+        typer.Option("--file", "-f", help='JSON lines {"kind": …, "payload": …}; "-" reads standard input.'),
+    ] = None,
+    wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the actions are committed.")] = True,
+    nonce: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=MAX_NONCE,
+            help="Number of the first action; default: the time in microseconds. The same command with the same number"
+            " counts once, however often it is run.",
+        ),
+    ] = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+    explain: Annotated[
+        bool, typer.Option("--help", "-h", help="Show this message, or with a KIND what its payload may be.")
+    ] = False,
+    output: OutputOption = Output.table,
+) -> Answer | None:
+    """Sign and submit one action, or many, for instance ``agent.move '{"to": [3, 4]}'``.
+
+    Every agent may agent.register, agent.move, agent.leave, object.create, object.update, object.delete, message.send
+    and mailbox.clear; modules add others, and ``--help KIND`` says what each takes. Without --key, an agent that is new
+    is registered first.
+
+    A receipt says pooled or committed; only committed is a promise. Exit code 1 when an action was refused, 3 when one
+    is not committed in time, or unknown because no answer came: then the --nonce to repeat the command with is printed.
+    """
+    if explain:
+        return await _explained(words[0], gateway) if words else Answer({}, lambda: typer.echo(context.get_help()))
+    first = nonce or time.time_ns() // 1000
+    _check_nonce(first)
+    signer = None if key is None else key_files.load(key)
+    if agent is None and not (words or file):
+        raise typer.BadParameter("is missing; give a kind such as agent.register, or --file", param_hint="KIND")
+    wanted = _wanted(words or [], file or [])
+    async with GatewayClient(gateway) as client:
+        genesis = await client.genesis()
+        wanted = await _as_described(client, wanted, may_be_repeated=nonce is not None)
+        agent = agent or _login_name()
+        signer, is_kept = signer or kept(agent, genesis), signer is None
+        if is_kept and nonce is None and wanted[0][0] != AGENT_REGISTER and not await client.value(f"left/{agent}"):
+            await ConnectedAgent(client, _actor(signer, genesis, agent, first=first - 1)).register()
+        actor = _actor(signer, genesis, agent, first=first)
+        actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in wanted]
+        if nonce is not None:
+            # The client signs no copy again, which would give it another nonce than the one that was asked for.
+            actions = [dataclasses.replace(action) for action in actions]
+        await _send(client, actions, wait=wait, output=output)
+    return None
+
+
+async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: bool, output: Output) -> None:
+    """Prints the receipts; raises unless all is as it was asked for."""
+    try:
+        receipts = await submit_all(client, actions, wait=wait)
+    except GatewayUnreachable as error:
+        error.message += f"; {_how_to_repeat(actions)}"  # what to do about the gateway is said besides
+        raise
+    except asyncio.CancelledError:  # by Ctrl-C
+        says = "the actions may be committed all the same"
+        print_error(TimedOut(says, remedy=_how_to_repeat(actions)), output)
+        raise
+    if output is Output.json:
+        for receipt in receipts:
+            print_json(receipt)
+    else:
+        print_rows(["Action", "Status", "Height", "Outcome"], [_receipt_row(receipt) for receipt in receipts])
+    states = [_status(receipt) for receipt in receipts]
+    if "refused" in states or any(receipt.get("ok") is False for receipt in receipts):
+        raise typer.Exit(FAILED)
+    if "unknown" in states or (wait and any(state != "committed" for state in states)):
+        causes = [] if "unknown" in states else await _ask_for_clock_problems(client)
+        message = "; ".join(["it is not known yet whether all actions are committed", *causes])
+        raise TimedOut(message, remedy=_how_to_repeat(actions))
+
+
+async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
+    """Return the wrong clocks that may explain a timeout. A gateway does not refuse actions on one peer's word."""
+    try:
+        return _describe_clocks(NodeStatus.from_json(await client.status()))
+    except AgentWorldError as error:
+        return [f"the status of the node cannot be read: {error.message}"]
+
+
+def _describe_clocks(status: NodeStatus) -> list[str]:
+    return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
+
+
+class _Typed(str):
+    """The value of ``NAME=VALUE`` as it was typed."""
+
+    __slots__ = ()
+
+    def read(self, name: str, schema: Mapping[str, Any]) -> Any:
+        """Returns the text where the field is one, and else what it says as JSON, if it looks so."""
+        types = schema.get("type")
+        is_text = (
+            types == "string" or (types == ["string", "null"] and self != "null") or self in schema.get("enum", ())
+        )
+        if types in ("integer", ["integer", "null"]) and _INTEGER.fullmatch(self):
+            return int(self)  # JSON has neither leading zeros nor a plus sign
+        return str(self) if is_text or not _JSON.fullmatch(self) else _parse_payload(self, name)
+
+
+async def _as_described(
+    client: GatewayClient, wanted: list[tuple[str, Any]], *, may_be_repeated: bool
+) -> list[tuple[str, Any]]:
+    """Returns the actions with the values of their fields; ActionNotTaken when a module would refuse one.
+
+    What may be a repetition is sent in any case: it may have been taken, by earlier rules.
+    """
+    description = await client.known_description() if any(kind not in PAYLOADS for kind, _ in wanted) else None
+    schemas = actions_of(description) if description else PAYLOADS
+    for kind, payload in wanted:
+        fields: Any = schemas.get(kind, {}).get("properties", {})
+        typed_in = {name: one for name, one in payload.items() if isinstance(one, _Typed)}
+        payload |= {name: one.read(name, fields.get(name, {})) for name, one in typed_in.items()}
+        if not may_be_repeated and (why := module_refusal(description, kind, payload)):
+            raise ActionNotTaken("denied", why, remedy=f"nothing was sent; see `agentworld submit --help {kind}`")
+    return wanted
+
+
+async def _explained(kind: str, gateway: str) -> Answer:
+    """Returns what actions of a kind take, as the node says it."""
+    async with GatewayClient(gateway) as client:
+        description = await client.description()
+    payloads = payloads_of(description, kind)
+    if not payloads:
+        remedy = f"use {', '.join(actions_of(description))}"
+        raise InvalidField("is no action of this world", field="KIND", value=kind, remedy=remedy)
+
+    def show() -> None:
+        for module, schema in payloads.items():
+            fields = schema.get("properties", {})
+            such_as = value_text(example(schema)) if module else EXAMPLES.get(kind, "{}")
+            about = schema.get("description", "" if "properties" in schema else "Nobody has said what it takes.")
+            print_pairs(
+                f"{kind} '{such_as}'  {about}" + (f"  ({module})" if module else ""),
+                [(name, field_text(schema, name)) for name in fields],
+            )
+
+    return Answer(payloads, show)
+
+
+def _actor(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first: int) -> Agent:
+    """Returns the agent that signs its next action with this nonce."""
+    return Agent(signer, world_id=genesis.world_id, actor_id=agent, clock=lambda: (first - 1) * 1000)
+
+
+def _login_name() -> str:
+    """Returns who acts when nobody is named; ``me`` for a user without a name, as some containers have."""
+    try:
+        return id_like(getpass.getuser()) or "me"
+    except (KeyError, OSError):
+        return "me"
+
+
+def _check_nonce(first: int) -> None:
+    """Refuses a number in nanoseconds, say: it is the time of the action too, and a node would blame a clock for it."""
+    if first > time.time_ns() // 100:
+        remedy = "use the time in microseconds, such as $(date +%s%6N)"
+        raise InvalidField("is too far ahead of the time", field="--nonce", value=first, remedy=remedy)
+
+
+def _how_to_repeat(actions: list[ActionEnvelope]) -> str:
+    """Returns how the same actions are sent again, or looked for when they were signed again, under other nonces."""
+    renewed = [newest(action).action_id for action in actions if newest(action) is not action]
+    if renewed:
+        return f"see what became of them with `agentworld inspect receipt {renewed[-1]}`"
+    return f"run the same command with --nonce {actions[0].nonce} to send them again; what was taken counts once"
+
+
+def _wanted(words: list[str], files: list[Path]) -> list[tuple[str, Any]]:
+    """Returns the kinds and payloads that a command line asks for; InvalidField rather than leaving out any of it."""
+    if not files:
+        return _actions_of(words)
+    if words:
+        raise InvalidField("cannot stand beside --file", field="KIND", value=words[0], remedy="put all into the file")
+    return [action for file in files for action in _read_actions(file)]
+
+
+def _actions_of(words: list[str]) -> list[tuple[str, Any]]:
+    if not words:
+        raise InvalidField("is required", field="KIND", remedy="give a kind such as agent.register, or --file")
+    actions: list[tuple[str, Any]] = []
+    may_follow = False
+    for word in words:
+        is_payload = word.lstrip().startswith(("{", "[", '"')) or word.isdigit()
+        name, is_field, value = word.partition("=")
+        if is_field and not is_payload:
+            if not actions or name in actions[-1][1]:
+                says = "is given twice" if actions else "has no kind before it"
+                raise InvalidField(says, field=name, value=value, remedy="write KIND NAME=VALUE … for each action")
+            actions[-1][1][typed_text(name, field="NAME")] = _Typed(typed_text(value, field=name))
+            may_follow = False
+            continue
+        if is_payload and not may_follow:
+            says = "is a second payload for one action" if actions else "has no kind before it"
+            raise InvalidField(says, field="PAYLOAD", value=word, remedy="write KIND PAYLOAD for each action")
+        if is_payload:
+            payload = _parse_payload(word)
+            if not isinstance(payload, dict):
+                raise InvalidField("must be an object", field="PAYLOAD", value=word, remedy='such as {"to": [3, 4]}')
+            actions[-1] = (actions[-1][0], payload)
+        else:
+            actions.append((word, {}))
+        may_follow = not is_payload
+    return actions
+
+
+def _parse_payload(word: str, field: str = "PAYLOAD") -> Any:
+    try:
+        return parse_json(typed_text(word, field=field), field=field)
+    except InvalidField as error:
+        # Shells take quotes away, so what comes here is often not what was typed.
+        whole = "payload in single quotes: '{\"to\": [3, 4]}'" if field == "PAYLOAD" else "value in single quotes"
+        error.remedy = f"{error.remedy}; in a shell, put the whole {whole}"
+        raise
+
+
+def _read_actions(file: Path) -> list[tuple[str, Any]]:
+    """Returns the actions of a file: JSON lines, documents that span several lines, or a list of them."""
+    name = source_name(file)
+    actions = []
+    for line, document in parse_json_stream(read_file(file), field=name):
+        if isinstance(document, list) and document:
+            actions += [_read_action(item, f"{name}, line {line}, item {n}") for n, item in enumerate(document, 1)]
+        else:
+            actions.append(_read_action(document, f"{name}, line {line}"))
+    if not actions:
+        raise InvalidField("holds no actions", field=name)
+    return actions
+
+
+def _read_action(item: object, field: str) -> tuple[str, Any]:
+    form = 'use {"kind": …, "payload": {…}}'
+    if not isinstance(item, dict) or "kind" not in item:
+        raise InvalidField("has no kind", field=field, value=value_text(item, limit=80), remedy=form)
+    if not isinstance(item["kind"], str):
+        raise InvalidField("must be text", field=f"{field}.kind", value=item["kind"], remedy=form)
+    # An action without a payload is one thing, and one whose payload is misspelt another.
+    if "payload" not in item and len(item) > 1:
+        others = ", ".join(name for name in item if name != "kind")
+        raise InvalidField("has no payload", field=field, value=others, remedy=form)
+    payload = item.get("payload", {})
+    if not isinstance(payload, dict):
+        raise InvalidField("must be an object", field=f"{field}.payload", value=payload)
+    return item["kind"], payload
+
+
+def _status(receipt: dict[str, Any]) -> str:
+    """Returns the status of a receipt, refused, or unknown for an action to which no answer came."""
+    if "error" not in receipt:
+        return str(receipt["status"])
+    return "unknown" if receipt["error"]["code"] == GatewayUnreachable.code else "refused"
+
+
+def _receipt_row(receipt: dict[str, Any]) -> list[object]:
+    if "error" in receipt:
+        error = receipt["error"]
+        says = "; ".join(str(error[name]) for name in ("message", "remedy") if name in error)
+        return [receipt.get("action_id"), _status(receipt), None, f"{error['code']}: {says}"]
+    outcome = outcome_text(receipt) if receipt["status"] == "committed" else "-"
+    return [receipt["action_id"], receipt["status"], receipt.get("height"), outcome]
+
+
+@command(app)
+async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Output.table) -> Answer:
+    """Show what a node knows of itself, its writer and its peers; and the whole world where it runs on this machine."""
+    world = await world_behind(gateway)
+    # Loading a large data directory can take hours, so its progress is shown without retries.
+    is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
+    async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
+        try:
+            found = await client.status()
+        except GatewayUnreachable:
+            # Why a world does not come up is what its supervisor knows while no node answers.
+            world = await world_behind(gateway)
+            if world is not None and output is not Output.json:
+                print_world(world)
+            raise
+    return _about(found, await world_behind(gateway))
+
+
+async def status_of(url: str, world: WorldState) -> Answer:
+    """Returns what a node says of itself, with what is known of its world."""
+    async with GatewayClient(url, patience=0) as client:
+        return _about(await client.status(), world)
+
+
+def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
+    """Return rows for a postponed beat and a set-aside action. A local world already lists the beat as its problem."""
+    rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
+    return [(label, problem) for label, problem in rows if problem]
+
+
+def _describe_sync(status: NodeStatus) -> str:
+    return f"waiting: {status.sync_reason}" if status.awaits_quorum else f"{status.sync_state} (lag {status.lag})"
+
+
+def _summarize_clocks(status: NodeStatus) -> str:
+    """Return the wrong clocks, or else the largest offset and the validators that were not measured."""
+    offsets = [abs(member.clock_offset_ms) for member in status.members if member.clock_offset_ms is not None]
+    unmeasured = [member.node_id for member in status.members if member.clock_offset_ms is None]
+    parts = _describe_clocks(status)
+    if offsets and not parts:
+        parts.append(f"within {max(offsets) / 1000:.1f} s of this node")
+    if unmeasured:
+        parts.append(f"not measured: {listing(unmeasured)}")
+    return "; ".join(parts) or "-"
+
+
+def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
+    def for_people() -> None:
+        node_status = NodeStatus.from_json(found)
+        if world is not None:
+            print_world(world)
+        print_pairs(
+            f"Node {found['node_id']}",
+            [
+                ("world", found["world_id"]),
+                ("roles", ", ".join(found["roles"])),
+                ("height", found["head"]["height"]),
+                ("state root", found["head"]["state_root"]),
+                ("epoch", found["directory"]["epoch"]),
+                ("writer", f"{found['writer']['holder'] or '-'} (term {found['writer']['term']})"),
+                ("revocations", _revocations(node_status)),
+                ("signing key", found["signing"]["active_key_id"] or "-"),
+                ("sync", _describe_sync(node_status)),
+                ("mempool", found["mempool"]["actions"]),
+                ("progress", found["consensus"]["message"]),
+                *_proposer_problems(node_status, world),
+                ("clocks", _summarize_clocks(node_status)),
+                # Gateways are not listed: nobody needs them.
+                ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
+            ],
+        )
+
+    return Answer(found if world is None else {**found, "local_world": dataclasses.asdict(world)}, for_people)
+
+
+def _revocations(said: NodeStatus) -> str:
+    return f"{len(said.revoked)} revoked keys, {agreement(said.reconciliation)}"

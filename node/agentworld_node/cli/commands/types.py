@@ -1,0 +1,132 @@
+"""Command ``types``: the actions and events of a world for the type checkers of Python and TypeScript."""
+
+from __future__ import annotations
+
+import json
+import keyword
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client.description import actions_of, described_by, field_text
+from agentworld_client.gateway import GatewayClient
+from agentworld_core.world.modules.manifest import parse_manifest
+from agentworld_core.world.state import RULES
+from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
+from agentworld_node.cli.module_files import read_module
+from agentworld_node.cli.registry import print_line
+
+_Schemas = Mapping[str, Mapping[str, Any]]
+_MADE = "Actions and events of a world. Made by `agentworld types`: make it again when the rules change."
+_PYTHON = {"integer": "int", "string": "str", "boolean": "bool", "array": "list[{}]", "object": "dict[str, {}]"}
+_PYTHON |= {"null": "None", "any": "Any", "enum": "Literal[{}]"}
+_TYPESCRIPT = {"integer": "number | bigint", "array": "Array<{}>", "object": "Record<string, {}>", "enum": "{}"}
+
+
+class Language(StrEnum):
+    """What there are clients for."""
+
+    python = "python"
+    typescript = "typescript"
+
+
+@command(app)
+async def types(
+    language: Annotated[Language, typer.Argument(metavar="LANGUAGE", help="python or typescript.")],
+    files: Annotated[
+        list[Path] | None, typer.Argument(metavar="FILE…", help="Modules; default: those of the running world.")
+    ] = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Print the actions and events of a world as types, for instance ``types python > town_types.py``."""
+    if files:
+        modules = [(parse_manifest(one.manifest), one.code) for one in map(read_module, files)]
+        description = described_by(modules, RULES)
+    else:
+        async with GatewayClient(gateway) as client:
+            description = await client.description()
+    events = {kind: one for module in description["modules"].values() for kind, one in module["events"].items()}
+    text = "\n".join((_python if language is Language.python else _typescript)(actions_of(description), events))
+    return Answer({"language": language, "text": text + "\n"}, lambda: [*map(print_line, text.split("\n"))])
+
+
+def _type(schema: Mapping[str, Any], names: Mapping[str, str]) -> str:
+    """Returns the type of a field; what has no name in a language has that of the schema."""
+    if "enum" in schema and not any(isinstance(one, list | dict) for one in schema["enum"]):
+        choices = ", ".join(map(repr, schema["enum"])) if names is _PYTHON else " | ".join(map(_text, schema["enum"]))
+        return names["enum"].format(choices)
+    kinds, inner = schema.get("type", "any"), schema.get("items") or schema.get("additionalProperties")
+    within = _type(inner, names) if inner else names.get("any", "any")
+    return " | ".join(names.get(one, one).format(within) for one in (kinds if isinstance(kinds, list) else [kinds]))
+
+
+def _text(value: object) -> str:
+    """Returns a value as both languages read it. What a module says is never code."""
+    return json.dumps(value, ensure_ascii=False).replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
+
+
+def _typescript(actions: _Schemas, events: _Schemas) -> Iterator[str]:
+    def comment(text: str | None, indent: str) -> list[str]:
+        return [f"{indent}/** {' '.join(text.split()).replace('*/', '* /')} */"] if text else []
+
+    yield f"// {_MADE}"
+    for title, schemas in (("Actions", actions), ("Events", events)):
+        yield f"\nexport interface {title} {{"
+        for kind, payload in schemas.items():
+            yield from comment(payload.get("description"), "  ")
+            key = f"[kind: `{kind[:-1]}${{string}}`]" if kind.endswith("*") else _text(kind)
+            if kind.endswith("*") or not payload.get("properties"):
+                yield f"  {key}: Record<string, any>;"
+                continue
+            yield f"  {key}: {{"
+            for name, schema in payload["properties"].items():
+                yield from comment(field_text(payload, name) if schemas is actions else None, "    ")
+                mark = "" if name in payload.get("required", ()) else "?"
+                yield f"    {_text(name)}{mark}: {_type(schema, _TYPESCRIPT)};"
+            yield "  };"
+        yield "}"
+
+
+def _python(actions: _Schemas, events: _Schemas) -> Iterator[str]:
+    yield f'"""{_MADE}"""\n'
+    yield "from collections.abc import Awaitable, Callable"
+    yield "from typing import Any, Literal, NotRequired, TypedDict, Unpack  # noqa: F401\n"
+    yield "from agentworld_client.agent import ConnectedAgent\nfrom agentworld_core.messages import Receipt\n"
+    methods = []
+    for suffix, schemas in (("Payload", actions), ("Event", events)):
+        for kind, (method, title) in _names(schemas).items():
+            payload, title = schemas[kind], title + suffix  # noqa: PLW2901
+            fields, says = [], [payload.get("description", kind)]
+            for name, schema in payload.get("properties", {}).items():
+                form = "{}" if name in payload.get("required", ()) else "NotRequired[{}]"
+                fields.append(f"{_text(name)}: {form.format(_type(schema, _PYTHON))}")
+                says.append(f"{name}: {field_text(payload, name)}.")
+            if fields:
+                yield f'{title} = TypedDict("{title}", {{{", ".join(fields)}}})'
+            if schemas is actions:
+                taken = f"Unpack[{title}]" if fields else "Any"
+                methods += [
+                    f"\n    async def {method}(self, /, **payload: {taken}) -> Receipt:",
+                    f'        ""{_text(" ".join(says))}""',
+                    f"        return await self.__act({_text(kind)}, **payload)",
+                ]
+    yield '\n\nclass Actions:\n    """What an agent can do."""\n'
+    yield "    def __init__(self, agent: ConnectedAgent) -> None:"
+    yield "        self.__act: Callable[..., Awaitable[Receipt]] = agent.act"
+    yield from methods
+
+
+def _names(kinds: Iterable[str]) -> dict[str, tuple[str, str]]:
+    """Returns for each kind the name of a method and that of a type, which no other has: lake_fish and LakeFish."""
+    found: dict[str, tuple[str, str]] = {}
+    for kind in (kind for kind in kinds if "*" not in kind):
+        method = re.sub(r"^(?![a-z])", "do_", re.sub(r"\W", "_", kind))
+        title = method.title().replace("_", "")
+        while keyword.iskeyword(method) or any(method == one or title == other for one, other in found.values()):
+            method, title = f"{method}_", f"{title}_"
+        found[kind] = method, title
+    return found

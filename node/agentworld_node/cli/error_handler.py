@@ -1,0 +1,51 @@
+"""Last guard of a command: whatever goes wrong is said in one sentence."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+
+from agentworld_core.errors import AgentWorldError
+from agentworld_node.cli.registry import Output
+from agentworld_node.util.interpreter import explain_import_error
+
+
+def guarded(run: Callable[[], object]) -> None:
+    """Runs a command; any error is printed as one sentence, unless AGENTWORLD_DEBUG asks for more."""
+    try:
+        try:
+            run()
+        finally:
+            _flush_output()
+    except BrokenPipeError:
+        sys.exit(1)  # the reader of the output has gone
+    except Exception as error:
+        if os.environ.get("AGENTWORLD_DEBUG"):
+            raise
+        from agentworld_client.util.os_errors import system_refused
+        from agentworld_node.cli.output import print_error
+
+        unexpected = AgentWorldError(
+            f"unexpected {type(error).__name__}: {error}", remedy="set AGENTWORLD_DEBUG=1 to see where it comes from"
+        )
+        if isinstance(error, ImportError):
+            unexpected = explain_import_error(error) or unexpected
+        if isinstance(error, OSError):
+            lost_folder = isinstance(error, FileNotFoundError) and error.filename is None
+            unexpected = system_refused(error, "the current folder, which may be deleted" if lost_folder else "")
+
+        print_error(unexpected, Output.table)
+        sys.exit(1)
+
+
+def _flush_output() -> None:
+    """Write the buffered output, or discard it and raise OSError.
+
+    Output that stayed in the buffer would fail again at exit, where Python prints a traceback and exits with 120.
+    """
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        raise

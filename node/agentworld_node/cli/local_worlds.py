@@ -1,0 +1,244 @@
+"""Lookup of the worlds on this machine: folders, running supervisors, gateways.
+
+What reads manifests and talks to supervisors is imported late: every command has this module.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from agentworld_client.util.files import user_folder
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
+from agentworld_core.ids import check_id, is_id
+
+if TYPE_CHECKING:
+    from agentworld_node.supervisor.manifests import Reading
+    from agentworld_node.supervisor.status import WorldState
+
+DATA_VARIABLE = "AGENTWORLD_DATA"
+MANIFESTS = "world.json"
+NOTES = ".known"
+
+
+def default_base() -> Path:
+    """Returns the folder that holds the worlds of this user."""
+    return user_folder()
+
+
+def default_folder(reading: Reading) -> Path:
+    """Returns the folder of the one World that manifests are about; InvalidField when there are several."""
+    from agentworld_core.manifests.resources import World
+
+    names = dict.fromkeys(
+        item.resource.name if isinstance(item.resource, World) else item.resource.spec.world for item in reading.given
+    )
+    if len(names) != 1:
+        raise InvalidField("name the folder of the world", field="--data", remedy="or give manifests of one World")
+    return default_base() / next(iter(names))
+
+
+@dataclass(frozen=True)
+class LocalWorld:
+    """A world of this machine; ``gateway`` is where it listens, or did when it ran last; empty before that."""
+
+    name: str
+    folder: Path
+    running: bool
+    gateway: str
+
+
+def named_folder(name: str, data: Path | None) -> Path:
+    """Returns the folder of a world that is called by its name, which counts more than AGENTWORLD_DATA."""
+    if data is not None and str(data) != os.environ.get(DATA_VARIABLE):
+        raise InvalidField(
+            "is said twice", field="WORLD", value=name, remedy="give the name, or the folder with --data"
+        )
+    return default_base() / check_id(name, field="WORLD")
+
+
+def words_for(folder: Path) -> str:
+    """Returns what names the world of a folder to ``up``, ``down`` and ``reset``, as a shell reads it."""
+    folder = folder.absolute()
+    is_named = folder.parent == default_base().absolute() and is_id(folder.name)
+    return folder.name if is_named else f"--data {shlex.quote(str(folder))}"
+
+
+def local_worlds() -> list[LocalWorld]:
+    """Returns the worlds of this user: those of the default place, and those that were started in other folders."""
+    return [found for folder in _folders() if (found := local_world(folder)) is not None]
+
+
+def local_world(folder: Path) -> LocalWorld | None:
+    """Returns what lies in a folder, None when that is no world."""
+    name = _world_name(folder)
+    if name is None:
+        return None
+    from agentworld_node.supervisor.lockfile import find_supervisor
+    from agentworld_node.supervisor.world_dir import last_port
+
+    record, port = find_supervisor(folder), last_port(folder, name)
+    last = "" if port is None else f"http://127.0.0.1:{port}"
+    return LocalWorld(name, folder, record is not None, last if record is None else record.gateway)
+
+
+def remember(folder: Path, project: str) -> None:
+    """Notes that a world lies in a folder, and the folder of the manifests that it is run from, if there is one."""
+    known = _note(folder)
+    try:
+        known.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        for path in known.parent.glob("*.json"):
+            if not Path(_read_note(path).get("folder", "")).exists():
+                path.unlink(missing_ok=True)
+        known.write_text(json.dumps({"folder": str(folder.absolute()), "project": project or project_of(folder)}))
+    except OSError:
+        return  # without a home there are no notes; the world runs all the same
+
+
+def project_of(folder: Path) -> str:
+    """Returns the folder of the manifests that a world was last run from, empty when that is not known."""
+    return _read_note(_note(folder)).get("project", "")
+
+
+def only_running(*, then: str = "down") -> Path:
+    """Returns the folder of the one world that runs here; NotAvailable when there is none, or more than one.
+
+    One in a folder of its own, which may have been started for another purpose, counts only when it is named.
+    """
+    given = os.environ.get(DATA_VARIABLE)
+    running = [world.folder for world in local_worlds() if world.running]
+    near = [folder for folder in running if folder.parent == default_base() or str(folder) == given]
+    if len(near) == 1:
+        return near[0]
+    remedy = " or ".join(f"`agentworld {then} {words_for(folder)}`" for folder in running)
+    raise NotAvailable(
+        "several worlds run here"
+        if near
+        else "no world runs in the default place"
+        if running
+        else "no world runs here",
+        field="WORLD",
+        remedy=f"use {remedy}" if running else "`agentworld list` shows the worlds there are",
+    )
+
+
+async def node_url(node_id: str) -> str:
+    """Returns the address of a node of a world that runs on this machine; NotFound names the nodes that do."""
+    known: list[str] = []
+    for world in local_worlds():
+        state = await _ask(world.folder)
+        for node in () if state is None else state.nodes:
+            if node.node_id == node_id and node.url:
+                return node.url
+            known.append(node.node_id)
+    remedy = f"use one of {', '.join(known)}" if known else "name the address with --gateway"
+    raise NotFound("no such node runs on this machine", field="--node", value=node_id, remedy=remedy)
+
+
+def folder_behind(gateway: str) -> Path | None:
+    """Returns the folder of the world whose supervisor on this machine serves this gateway, None when there is none."""
+    from agentworld_client.errors import checked_addresses
+
+    ports = {port_here(address) for address in checked_addresses(gateway)} - {None}
+    running = [world for world in local_worlds() if world.running]
+    return next((world.folder for world in running if port_here(world.gateway) in ports), None)
+
+
+def port_here(address: str) -> int | None:
+    """Returns the port of an address of this machine, by whichever of its names; None for another machine."""
+    parts = urlsplit(address)
+    host = parts.hostname or ""
+    return parts.port if host in ("localhost", "::1") or host.startswith("127.") else None
+
+
+async def world_behind(gateway: str) -> WorldState | None:
+    """Returns the state of the world whose supervisor on this machine serves this gateway, None when there is none."""
+    folder = folder_behind(gateway)
+    return None if folder is None else await _ask(folder)
+
+
+def explain_silence(error: AgentWorldError) -> None:
+    """Adds what this machine knows to the error that a gateway does not answer, such as that its world is stopped."""
+    worlds = [world for world in local_worlds() if world.gateway]
+    found = re.search(r" (http://\S+:\d+)\b", error.message)
+    silent = port_here(found[1]) if found is not None else None
+    for world in sorted(worlds, key=lambda world: not world.running):
+        if silent is not None and silent == port_here(world.gateway):
+            error.message = f"the world {world.name} is stopped"
+            error.remedy = f"start it: agentworld up {words_for(world.folder)}"
+            if world.running:
+                error.message = f"the world {world.name} runs, and its gateway does not answer yet"
+                error.remedy = "try again in some seconds; `agentworld status` shows why it may not"
+            return
+        node = _node_at(silent, world) if silent is not None and world.running else None
+        if node is not None:
+            error.message = f"the node {node.name} of the world {world.name} does not answer"
+            error.remedy = f"`agentworld status` shows whether it runs; its log is {node / 'log'}"
+            return
+    running = [f"{world.name} runs at {world.gateway}" for world in worlds if world.running]
+    if running and silent is not None:
+        error.remedy = f"{', '.join(running)}: give that with --gateway, or as AGENTWORLD_GATEWAY"
+
+
+def _node_at(port: int, world: LocalWorld) -> Path | None:
+    """Returns the folder of the node that listens at a port, None when there is none."""
+    configs = (world.folder / "nodes").glob("*/config.json")
+    return next((file.parent for file in configs if str(_read_note(file).get("http_port")) == str(port)), None)
+
+
+async def _ask(folder: Path) -> WorldState | None:
+    from agentworld_node.supervisor.client import ControlClient
+    from agentworld_node.supervisor.lockfile import find_supervisor
+
+    record = find_supervisor(folder)
+    try:
+        return None if record is None else await ControlClient(record).world()
+    except AgentWorldError:
+        # It is about to stop, or still starting: what the node itself says is shown all the same.
+        return None
+
+
+def _folders() -> Iterator[Path]:
+    """Yields the folders that may hold a world: of AGENTWORLD_DATA, of the default place, and those that are noted."""
+    given = os.environ.get(DATA_VARIABLE)
+    noted = [_read_note(path).get("folder") for path in sorted((default_base() / NOTES).glob("*.json"))]
+    seen = set()
+    for folder in [
+        *([Path(given)] if given else []),
+        *sorted(default_base().glob("*")),
+        *map(Path, filter(None, noted)),
+    ]:
+        # A folder of another user, such as one that was made with sudo, cannot be read.
+        if os.access(folder, os.R_OK | os.X_OK) and folder.is_dir() and folder.resolve() not in seen:
+            seen.add(folder.resolve())
+            yield folder
+
+
+def _world_name(folder: Path) -> str | None:
+    try:
+        manifests = json.loads((folder / MANIFESTS).read_text())
+        return next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
+    except (OSError, ValueError, LookupError, TypeError, StopIteration):
+        # A world that has begun is there, too, when its manifests cannot be read; ``up`` says what is wrong with them.
+        return folder.name if (folder / "genesis.cbor").exists() and (folder / "keys").is_dir() else None
+
+
+def _note(folder: Path) -> Path:
+    digest = hashlib.sha256(os.fsencode(folder.resolve())).hexdigest()
+    return default_base() / NOTES / f"{digest[:16]}.json"
+
+
+def _read_note(path: Path) -> dict[str, str]:
+    try:
+        found = json.loads(path.read_text())
+    except (OSError, ValueError):
+        return {}
+    return found if isinstance(found, dict) else {}

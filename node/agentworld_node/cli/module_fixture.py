@@ -1,0 +1,68 @@
+"""The world that ``module run`` lets a module read: a JSON file that has values by keys of the state."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from pathlib import Path
+
+from agentworld_client.util.files import write_whole
+from agentworld_core.codec import Value, decode_value, encode_value
+from agentworld_core.errors import InvalidField, MalformedEncoding
+from agentworld_core.world.modules.state_reader import READABLE, Reader
+from agentworld_core.world.modules.state_records import RowCount
+from agentworld_core.world.state import NearRecord, StateDraft
+from agentworld_core.world.tree import Tree
+from agentworld_node.cli.output import parse, render
+from agentworld_node.util.input_files import read_file
+
+_FIELD = "--world"
+
+
+class ModuleWorld:
+    """What the file says, without one nothing; it is made when a call changes rows."""
+
+    def __init__(self, file: Path | None):
+        self._file = file
+        found = parse(read_file(file, field=_FIELD), field=_FIELD) if file is not None and file.exists() else {}
+        if not isinstance(found, dict):
+            raise InvalidField(
+                "must be a map of values by keys such as agent/ada and row/town/players/ada", field=_FIELD
+            )
+        self._values: dict[str, Value] = found
+
+    def reader(self) -> Reader:
+        """Returns what the module reads. Tables are counted, and agents listed by their places, as in a world."""
+        state = {key: encode_value(value) for key, value in self._values.items()}
+        sizes = Counter[tuple[str, str]]()
+        for key, value in self._values.items():
+            match key.split("/"), value:
+                case ["row", module, table, _, *_], _:
+                    sizes[module, table] += 1
+                case ["agent", name], {"position": [int(), int()] as position}:
+                    state[NearRecord.key(NearRecord.cell(position), name).decode()] = encode_value(position)
+                case [word, _, *_], _ if word in READABLE and word not in ("agent", "row"):
+                    pass
+                case _:
+                    says = "is nothing that modules read, such as row/town/players/ada or an agent with a position"
+                    raise InvalidField(says, field=_FIELD, value=key)
+        for names, count in sizes.items():
+            state[RowCount.key(*names).decode()] = RowCount(count).encode()
+        return Reader(StateDraft(Tree.of({key.encode(): data for key, data in state.items()})))
+
+    def keep(self, given: bytes, output: Value) -> None:
+        """Writes into the file which rows a call has changed."""
+        if self._file is None or not isinstance(output, dict) or not isinstance(rows := output.get("rows"), dict):
+            return
+        try:
+            match decode_value(given):
+                case {"ctx": {"module_id": str(module)}}:
+                    changed = {f"row/{module}/{key}": row for key, row in rows.items()}
+                case _:
+                    raise InvalidField("must say in ctx whose rows these are, as module_id", field="--input")
+            values = {key: value for key, value in {**self._values, **changed}.items() if value is not None}
+            write_whole(self._file, json.dumps(render(values), indent=2, ensure_ascii=False).encode() + b"\n")
+        except MalformedEncoding as error:
+            raise InvalidField("is no map, so nobody knows whose rows these are", field="--input") from error
+        except OSError as error:
+            raise InvalidField(f"cannot be written: {error.strerror}", field=_FIELD, value=self._file) from error

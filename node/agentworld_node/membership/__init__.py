@@ -1,0 +1,1 @@
+"""Distribute directories and revocations."""

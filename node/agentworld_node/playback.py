@@ -1,0 +1,98 @@
+"""Recording of a world, shown by a node without peers: an archive, or the blocks of a world in another program."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import AsyncGenerator, Callable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from agentworld.modules import engine
+from agentworld_client.audit.archive import BLOCK_LIMIT, ArchiveSource
+from agentworld_client.util.files import write_whole
+from agentworld_core.codec import decode, encode
+from agentworld_core.errors import InvalidField
+from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
+from agentworld_node.api.server import http_server
+from agentworld_node.node import Node
+from agentworld_node.observer import configure
+from agentworld_node.storage.filesystem import UnsyncedFiles
+from agentworld_node.time_control import HOLD_FILE, Hold, encoded
+
+Recording = AsyncGenerator[Genesis | BlockBundle, None]
+"""The genesis, and then each block. It is shown until it ends."""
+
+
+async def archived(file: Path) -> Recording:
+    """Yields what an archive holds, and never ends."""
+    with ArchiveSource(file) as source:
+        yield await source.genesis()
+        height = 1
+        while bundles := await source.blocks(height):
+            height += len(bundles)
+            for bundle in bundles:
+                yield bundle
+    await asyncio.Future()
+
+
+async def piped() -> Recording:
+    """Yields what ``World.show`` writes to standard input, each message behind four bytes with its length."""
+    reader = asyncio.StreamReader()
+    with contextlib.suppress(ValueError, asyncio.IncompleteReadError):  # no pipe; the program has ended
+        await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+        yield decode(Genesis, await _framed(reader, GENESIS_LIMIT), limit=GENESIS_LIMIT)
+        while True:
+            yield decode(BlockBundle, await _framed(reader, BLOCK_LIMIT), limit=BLOCK_LIMIT)
+
+
+async def _framed(reader: asyncio.StreamReader, limit: int) -> bytes:
+    size = int.from_bytes(await reader.readexactly(4))
+    if size > limit:
+        raise _no_recording()
+    return await reader.readexactly(size)
+
+
+def _no_recording() -> InvalidField:
+    return InvalidField("is for World.show alone", field="FILE", value="-", remedy="name the file of an archive")
+
+
+class _Player(Node):
+    def not_ready(self) -> str | None:
+        """Returns None: it misses no peers."""
+        return None
+
+
+async def show(recording: Recording, port: int, ready: Callable[[str], None]) -> None:
+    """Serves a recording on this machine, and calls ``ready`` with the address; nothing of it stays on the disk."""
+    async with contextlib.aclosing(recording):
+        genesis = await anext(recording, None)
+        if not isinstance(genesis, Genesis):
+            raise _no_recording()
+        with TemporaryDirectory(prefix="agentworld-show-") as name:
+            config = configure(Path(name), genesis.world_id, (), http_host="127.0.0.1", http_port=port, replay=True)
+            write_whole(Path(config.genesis_file), encode(genesis))
+            write_whole(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))  # it waits for no beat
+            node = _Player(config, sandbox=engine(), files=UnsyncedFiles())
+            listens = asyncio.Event()
+
+            async def play() -> None:
+                await listens.wait()
+                ready(f"http://{config.http_host}:{node.http_port}")
+                async for bundle in recording:
+                    if isinstance(bundle, BlockBundle):
+                        await node.ledger.apply(bundle)
+
+            running, playing = (
+                asyncio.create_task(node.run(http_server(node), ready=listens.set)),
+                asyncio.create_task(play()),
+            )
+            try:
+                done, _ = await asyncio.wait([running, playing], return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                playing.cancel()
+                node.stop()
+                await asyncio.wait([running, playing])
+            for task in done:
+                task.result()

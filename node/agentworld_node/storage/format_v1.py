@@ -1,0 +1,289 @@
+"""Reader of the data folders of earlier releases, which have format 1, and the guard that keeps their programs out.
+
+Such a folder has the blocks in a log, what the node has signed in a second log, blobs in packs or as files, and rows of
+blocks and receipts in an index. Logs and packs are files of records. Each record begins with a CRC and the random mark
+of its file, by which the next one is found behind damage.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from struct import Struct
+from tempfile import TemporaryDirectory
+from typing import Any, BinaryIO, NamedTuple
+from zlib import crc32
+
+from agentworld_core.hashing import content_id
+from agentworld_node.storage.errors import StorageFailed, typed_errors
+from agentworld_node.storage.filesystem import FileSystem, make_folders, put_durably
+from agentworld_node.storage.world_file import WORLD
+
+log = logging.getLogger(__name__)
+
+VOTE, COMMIT, PROPOSAL, REVOCATION, SNAPSHOT, VOTE_LOG, LOG_START, HISTORY, EVIDENCE = 1, 2, 3, 4, 5, 6, 7, 8, 70
+"""Kinds of log records: StoredVote, BlockBundle, ProposalBody, Revocation, SnapshotMark, empty, LogStart, BlockBundle,
+Equivocation."""
+
+LOG, VOTES, BLOBS, INDEX, PINS = "log", "votes", "blobs", "index.sqlite", "pins.sqlite"
+"""What takes the place of all these but the votes."""
+GUARD = f"{LOG}/{1:020d}.wal"
+_GUARD_MAGIC = b"AWWAL\x00\x00\x02"
+
+_PACKS = f"{BLOBS}/packs"
+_LOOSE_BLOBS = "[0-9a-f][0-9a-f]"
+# The names that format 1 uses. An administrator may keep other files among them, such as index.sqlite.bak.
+_OWN_FILES = (
+    *(f"{name}/{'[0-9]' * 20}.*" for name in (LOG, VOTES)),
+    f"{VOTES}/lock",
+    f"{_PACKS}/{'[0-9]' * 10}.*",
+    f"{_PACKS}/lock",
+    *(f"{BLOBS}/{name}" for name in (_LOOSE_BLOBS, "tmp", "quarantine")),
+    *(f"{name}{suffix}" for name in (INDEX, PINS) for suffix in ("", "-wal", "-shm", "-journal", ".damaged")),
+)
+_OWN_DIRECTORIES = (_PACKS, BLOBS, VOTES)
+
+_CRC, _MARK = 4, 8  # bytes
+_LOG_HEADER, _PACK_HEADER = Struct("<I8s8sQ32s"), Struct("<I8s8s")  # CRC, magic, mark, and the record before
+# CRC of all, mark, length, sequence, up to which record the log had been synced, kind, hash of the record before.
+_LOG_RECORD = Struct("<I8sIQQI32s")
+# CRC of the header, mark, whether the blob is stored or gone, size, when it was stored, content id.
+_PACK_RECORD = Struct("<I8sBIQ32s")
+_STORED = 1
+_SECTOR_BYTES = 4096
+_WINDOW_BYTES = 2**20
+
+
+class Record(NamedTuple):
+    """A record of a log; ``synced`` is the last one that was on the disk before this was written."""
+
+    sequence: int
+    synced: int
+    kind: int
+    data: bytes
+
+
+class Blob(NamedTuple):
+    """What a store says of a blob: its bytes, None when it is gone."""
+
+    blob_hash: str
+    data: bytes | None
+
+
+def is_former(folder: Path) -> bool:
+    """True when there are files of format 1 that hold something which the world file does not."""
+    if _is_guarded(folder) and (folder / WORLD).exists():
+        return False
+    # An empty directory, such as a mount point, may be left over from a migration.
+    has_records = bool(segments(folder, LOG) or segments(folder, VOTES) or blob_places(folder))
+    return has_records or any((folder / name).exists() for name in (INDEX, PINS))
+
+
+def check_readable(folder: Path) -> None:
+    """Raise StorageFailed if a part of a directory of format 1 is there but cannot be reached.
+
+    The migration would otherwise take that part for empty, and then delete the rest.
+    """
+    for path in (folder / name for name in (LOG, INDEX, PINS, *_OWN_DIRECTORIES)):
+        with typed_errors("reading the data directory of format 1", path):
+            if path.is_symlink() and not path.exists():
+                raise StorageFailed(
+                    f"{path.name} is a link to {path.readlink()}, which does not exist",
+                    field="path",
+                    value=path,
+                    remedy="mount that disk and start the node again, or delete the link if its data is lost",
+                )
+            if path.is_dir():
+                os.listdir(path)
+
+
+def migration_notice(folder: Path) -> str:
+    """Return the consequences of migrating a data directory of format 1, which the user should know beforehand."""
+    notice = f"{folder} will be migrated to data format 2. This cannot be undone: earlier releases then refuse it"
+    device = folder.stat().st_dev
+    if any(place.stat().st_dev != device for place in blob_places(folder) if place.exists()):
+        free_mib = shutil.disk_usage(folder).free // 2**20
+        notice += (
+            f". Its blobs are on another disk ({(folder / BLOBS).resolve()}) and will move into {WORLD} on this one,"
+            f" which has {free_mib} MiB free"
+        )
+    return notice
+
+
+def guard(folder: Path, *, files: FileSystem) -> None:
+    """Makes programs of earlier releases refuse this folder, and removes their files: the world file has it all.
+
+    To them the folder has a log of a newer format.
+    """
+    path, was_guarded = folder / GUARD, _is_guarded(folder)
+    if not was_guarded:
+        header = _LOG_HEADER.pack(0, _GUARD_MAGIC, bytes(_MARK), 0, bytes(32))[_CRC:]
+        make_folders(files, path.parent)
+        put_durably(files, path, crc32(header).to_bytes(_CRC, "little") + header, temporary=path.with_suffix(".new"))
+    for pattern in _OWN_FILES:
+        for old in folder.glob(pattern):
+            if old != path:
+                try_remove(old)
+    for name in _OWN_DIRECTORIES:
+        if os.path.lexists(folder / name):
+            # A mount point, or a directory with other files in it, can never be deleted, so we warn only once.
+            try_remove(folder / name, recursive=False, quiet=was_guarded)
+
+
+def try_remove(path: Path, *, recursive: bool = True, quiet: bool = False) -> bool:
+    """Delete a migrated file, link or directory, and return whether that has worked.
+
+    A failure is only a warning, because the node no longer needs the data. A mount point can never be deleted.
+    """
+    try:
+        if path.is_symlink() or not path.is_dir():
+            path.unlink()
+        elif recursive:
+            shutil.rmtree(path)
+        else:
+            path.rmdir()
+    except OSError as error:
+        level = logging.DEBUG if quiet else logging.WARNING
+        log.log(level, "cannot delete %s: %s. It is left over from data format 1", path, error.strerror)
+        return False
+    return True
+
+
+def lift_guard(folder: Path, *, files: FileSystem) -> None:
+    """Takes the guard away where a folder of format 1 has come back behind it, until all of that is taken over."""
+    if _is_guarded(folder):
+        files.remove(folder / GUARD)
+        files.sync_folder((folder / GUARD).parent)
+
+
+def _is_guarded(folder: Path) -> bool:
+    try:
+        with (folder / GUARD).open("rb") as file:
+            return file.read(_CRC + len(_GUARD_MAGIC))[_CRC:] == _GUARD_MAGIC
+    except FileNotFoundError:
+        return False
+
+
+def segments(folder: Path, name: str) -> list[Path]:
+    """Returns the files of a log in order."""
+    return [path for path in sorted((folder / name).glob("*.wal")) if path != folder / GUARD or not _is_guarded(folder)]
+
+
+def log_records(folder: Path, name: str) -> Iterator[Record]:
+    """Yields the whole records of a log in order."""
+    for path in segments(folder, name):
+        yield from segment_records(path)
+
+
+def segment_records(path: Path) -> Iterator[Record]:
+    """Yield the intact records of one file of a log, in order."""
+    for (_, _, _, sequence, synced, kind, _), payload in _records(path, _LOG_HEADER, _LOG_RECORD):
+        yield Record(sequence, synced, kind, payload)
+
+
+def blob_places(folder: Path) -> list[Path]:
+    """Returns the packs, and the folders of blobs that are files; what a later one says of a blob holds."""
+    packs, loose = (folder / _PACKS).glob("*.pack"), (folder / BLOBS).glob(_LOOSE_BLOBS)
+    return [*sorted(packs), *sorted(loose)]
+
+
+def blobs_in(place: Path) -> Iterator[Blob]:
+    """Yields what a pack or a folder says of blobs, without those that are damaged."""
+    if place.is_dir():
+        for path in place.glob("*/*"):
+            with path.open("rb") as file:
+                data = _read(file, 0, path.stat().st_size)
+            if content_id(data) == path.name:
+                yield Blob(path.name, data)
+        return
+    for (_, _, kind, _, _, key), data in _records(place, _PACK_HEADER, _PACK_RECORD):
+        if kind != _STORED:
+            yield Blob(key.hex(), None)
+        elif content_id(data) == key.hex():
+            yield Blob(key.hex(), data)
+
+
+class Unreadable(Exception):
+    """An SQLite file is damaged, or there is none."""
+
+
+def rows(path: Path, query: str, *values: object) -> Iterator[Any]:
+    """Yields rows of an SQLite file that no other process uses; raises Unreadable.
+
+    In the query, ``key`` turns the text of a hash into its bytes.
+    """
+    path = path.resolve()  # SQLite keeps its log and its journal beside the target of a symbolic link
+    wal, journal = (path.with_name(path.name + suffix) for suffix in ("-wal", "-journal"))
+    has_log = wal.exists() and wal.stat().st_size > 0
+    # Without locks SQLite keeps in memory what it else writes beside the file.
+    how = "mode=ro&vfs=unix-none" if has_log else "mode=ro&immutable=1"
+    with ExitStack() as opened:
+        if journal.exists():  # a change that a crash has interrupted is undone in a copy
+            folder = opened.enter_context(TemporaryDirectory())
+            shutil.copy(journal, folder)
+            path, how = Path(shutil.copy(path, folder)), "mode=rw"
+        try:
+            connection = sqlite3.connect(f"{path.absolute().as_uri()}?{how}", uri=True)
+            opened.enter_context(closing(connection))
+            connection.execute("PRAGMA locking_mode=EXCLUSIVE")
+            connection.execute("PRAGMA cell_size_check=ON")
+            connection.create_function("key", 1, bytes.fromhex, deterministic=True)
+            yield from connection.execute(query, values)
+        except sqlite3.Error as error:
+            raise Unreadable(str(error)) from error
+
+
+def _records(path: Path, header: Struct, record: Struct) -> Iterator[tuple[tuple[Any, ...], bytes]]:
+    """Yields header and bytes of every whole record; what lies between them is damaged, or was never finished."""
+    with path.open("rb") as file:
+        yield from _scan(file, path.stat().st_size, header, record)
+
+
+def _scan(file: BinaryIO, size: int, header: Struct, record: Struct) -> Iterator[tuple[tuple[Any, ...], bytes]]:
+    window, begin = _read(file, 0, _WINDOW_BYTES), 0
+    is_right = int.from_bytes(window[:_CRC], "little") == crc32(window[_CRC : header.size])
+    mark_at = _CRC + (_MARK if is_right else header.size)
+    mark = window[mark_at : mark_at + _MARK]
+    at = header.size
+    while at + record.size <= size:
+        if at + record.size > begin + len(window):
+            window, begin = _read(file, at, _WINDOW_BYTES), at
+        found = record.unpack_from(window, at - begin)
+        if found[1] == mark:
+            # A pack says of a blob that is gone how long it was.
+            length = found[2] if record is _LOG_RECORD else found[3] if found[2] == _STORED else 0
+            if begin + len(window) < at + record.size + length <= size:
+                window, begin = _read(file, at, max(_WINDOW_BYTES, record.size + length)), at
+            body = at - begin + record.size
+            data = window[body : body + length]
+            crc = crc32(window[at - begin + _CRC : body])
+            if len(data) == length and found[0] == (crc32(data, crc) if record is _LOG_RECORD else crc):
+                yield found, data
+                at += record.size + length
+                continue
+        # Its length cannot be trusted, so the next one is where the mark is.
+        while (next_mark := window.find(mark, at - begin + _CRC + 1)) < 0 and begin + len(window) < size:
+            at = begin + len(window) - _CRC - _MARK
+            window, begin = _read(file, at, _WINDOW_BYTES), at
+        if next_mark < 0:
+            return
+        at = begin + next_mark - _CRC
+
+
+def _read(file: BinaryIO, at: int, length: int) -> bytes:
+    """Returns the bytes there, with zeros for sectors that the disk cannot read."""
+    try:
+        return os.pread(file.fileno(), length, at)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        if length <= _SECTOR_BYTES:
+            return bytes(length)
+    half = length // 2
+    return _read(file, at, half) + _read(file, at + half, length - half)

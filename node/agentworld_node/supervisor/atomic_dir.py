@@ -1,0 +1,52 @@
+"""Folder of a new world that appears whole or not at all."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from agentworld_core.errors import InvalidField
+from agentworld_node.storage.errors import typed_errors
+from agentworld_node.storage.filesystem import LOCAL_FILES, sync_tree, take_lock
+
+
+@contextmanager
+def new_folder(folder: Path, *, keep: str = "") -> Iterator[Path]:
+    """Yield a hidden folder that gets its name when it is complete, and is removed otherwise.
+
+    The entry named ``keep`` survives a failure or a kill, so that the next attempt can resume its work.
+    """
+    target = folder.absolute()
+    with typed_errors("looking into the folder of the world", target):  # else it would pass for an error of the bucket
+        is_used = target.exists() and (not target.is_dir() or any(target.iterdir()))
+    if is_used:
+        remedy = "name a new folder with --data, or move away what is there"
+        raise InvalidField("is not empty", field="--data", value=target, remedy=remedy)
+    temporary = target.with_name(f".{target.name}.new")
+    with typed_errors("making the folder of the world", temporary):
+        temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
+        lock = take_lock(LOCAL_FILES.lock, temporary / "lock", what="makes a world in this folder")
+    try:
+        with typed_errors("removing what was left of a world that was not finished", temporary):
+            _clear(temporary, keep)
+        yield temporary
+        with typed_errors("putting the world in place", target):
+            sync_tree(temporary)
+            LOCAL_FILES.rename(temporary, target)
+            LOCAL_FILES.sync_folder(target.parent)
+    except BaseException:
+        if keep and (temporary / keep).exists():
+            with suppress(OSError):  # the original error matters more, and the next attempt clears the folder again
+                _clear(temporary, keep)
+        else:
+            shutil.rmtree(temporary, ignore_errors=True)
+        raise
+    finally:
+        lock.close()
+
+
+def _clear(temporary: Path, keep: str) -> None:
+    for path in [path for path in temporary.iterdir() if path.name not in ("lock", keep)]:
+        shutil.rmtree(path) if path.is_dir() else path.unlink()

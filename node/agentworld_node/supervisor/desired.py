@@ -1,0 +1,276 @@
+"""Desired state of a world on one machine, merged from manifests.
+
+The rules are those of the API server (``planning.changes``) and, because here all objects are known at once, also those
+that a cluster can only report afterwards as conditions: a plan that cannot start is not applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+from agentworld_client.util.extras import libp2p_notice
+from agentworld_control.membership import time_of_manifest
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.fields import fields_of, set_fields
+from agentworld_core.manifests.member_specs import ValidatorSpec
+from agentworld_core.manifests.pod_template import ValidatorTemplate
+from agentworld_core.manifests.resources import MembershipKey, Metadata, Resource, Validator, World
+from agentworld_core.messages import MAX_REVOKED, Directory
+from agentworld_core.planning.immutable_fields import check_change
+from agentworld_core.planning.membership import FORCE_REMOVE, is_forced, why_too_many
+from agentworld_core.planning.topology import IMPLIED_LABEL, WORLD_LABEL, Topology, plan_world, why_not_named
+from agentworld_node.supervisor.manifests import Complaint, Given, RefusedManifests
+
+CREATED, CONFIGURED, UNCHANGED = "created", "configured", "unchanged"
+
+
+@dataclass(frozen=True)
+class DesiredState:
+    """The manifests of one world; the World itself is among them."""
+
+    items: tuple[Given, ...]
+
+    def manifests(self) -> list[dict[str, Any]]:
+        """Returns the manifests as they were given, for storing."""
+        return [item.manifest for item in self.items]
+
+    @property
+    def world(self) -> World:
+        """The World."""
+        return next(item.resource for item in self.items if isinstance(item.resource, World))
+
+    @property
+    def validators(self) -> tuple[Validator, ...]:
+        """The Validators that a person has declared."""
+        return tuple(item.resource for item in self.items if isinstance(item.resource, Validator))
+
+    @property
+    def keys(self) -> tuple[MembershipKey, ...]:
+        """The MembershipKeys that a person has declared."""
+        return tuple(item.resource for item in self.items if isinstance(item.resource, MembershipKey))
+
+    def topology(self, existing: Iterable[str] = ()) -> Topology:
+        """Returns the plan of the world; ``existing`` are the node ids of validators that have a folder already.
+
+        Those that nothing declares any more were made for a replica: they count as leaving.
+        """
+        declared = [validator.spec.validator_id for validator in self.validators]
+        wanted = [f"{self.world.name}-{number}" for number in range(self.world.spec.validators.replicas)]
+        surplus = [_surplus(self.world, name) for name in existing if name not in declared and name not in wanted]
+        return plan_world(self.world, [*self.validators, *surplus], self.keys)
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What applying one manifest did to the object."""
+
+    kind: str
+    name: str
+    change: str
+
+
+@dataclass(frozen=True)
+class Applied:
+    """What applying manifests did: one outcome an object, and what a person should know about them."""
+
+    outcomes: tuple[Outcome, ...]
+    notices: tuple[str, ...]
+
+
+def declare(
+    current: DesiredState | None,
+    given: Sequence[Given],
+    *,
+    settled: bool,
+    signing_keys: Mapping[str, str],
+    directory: Directory | None = None,
+    unknown_key_ids: Collection[str] = (),
+) -> tuple[DesiredState, list[Outcome]]:
+    """Returns the world with the given manifests merged in and what became of each; raises RefusedManifests.
+
+    ``settled`` says that the world has its genesis. ``signing_keys`` gives, by name of a Validator that has signed
+    already, the MembershipKey whose folder its keys are in. ``directory`` has the members of the world that runs.
+    ``unknown_key_ids`` are the revoked ids that match no key, and may be removed again.
+    """
+    check_installed(given)
+    complaints: list[Complaint] = []
+    merged = {item.identity: item for item in (current.items if current else ())}
+    outcomes = []
+    for item in given:
+        before = merged.get(item.identity)
+        if before is not None:
+            violations = check_change(before.resource, item.resource, settled=settled, unknown_key_ids=unknown_key_ids)
+            complaints += [Complaint(item.source, str(item), violation) for violation in violations]
+        complaints += _check_times(item)
+        change = CREATED if before is None else UNCHANGED if before == item else CONFIGURED
+        outcomes.append(Outcome(*item.identity, change))
+        merged[item.identity] = item
+    complaints += _check_revoked(current, merged.values())
+    complaints += _check_worlds(list(merged.values()))
+    if complaints:
+        raise RefusedManifests(complaints)
+    declared = DesiredState(tuple(merged.values()))
+    complaints += _check_plan(declared, signing_keys)
+    if directory is not None:
+        complaints += _check_leaving(current, declared, directory)
+    if complaints:
+        raise RefusedManifests(complaints)
+    return declared, outcomes
+
+
+def check_installed(given: Sequence[Given]) -> None:
+    """Raises RefusedManifests for a World that asks for libp2p where there is none."""
+    for item in given:
+        if isinstance(item.resource, World) and item.resource.spec.network.libp2p and (says := libp2p_notice()):
+            raise RefusedManifests([Complaint(item.source, str(item), InvalidField(says, field="spec.network.libp2p"))])
+
+
+def _check_times(item: Given) -> list[Complaint]:
+    if not isinstance(item.resource, MembershipKey):
+        return []
+    complaints = []
+    for index, entry in enumerate(item.resource.spec.revoked):
+        try:
+            time_of_manifest(entry.at, field=f"spec.revoked[{index}].at")
+        except InvalidField as error:
+            complaints.append(Complaint(item.source, str(item), error))
+    return complaints
+
+
+def _check_revoked(before: DesiredState | None, items: Iterable[Given]) -> list[Complaint]:
+    """Refuses more revoked keys than a directory can hold: an entry cannot be taken back."""
+    known = {entry.key_id for key in (before.keys if before else ()) for entry in key.spec.revoked}
+    revoked = set(known)
+    for item in items:
+        if isinstance(item.resource, MembershipKey):
+            revoked |= {entry.key_id for entry in item.resource.spec.revoked}
+        if len(revoked) > max(MAX_REVOKED, len(known)):
+            refused = InvalidField(
+                f"would revoke more than {MAX_REVOKED} keys in all, and no directory holds more",
+                field="spec.revoked",
+                remedy=f"{max(0, MAX_REVOKED - len(known))} are left; name only keys that this world has had",
+            )
+            return [Complaint(item.source, str(item), refused)]
+    return []
+
+
+def _check_worlds(items: list[Given]) -> list[Complaint]:
+    worlds = [item for item in items if isinstance(item.resource, World)]
+    if not worlds:
+        missing = InvalidField("there is no World among the manifests", remedy="give one; `agentworld init` writes one")
+        return [Complaint("", "", missing)]
+    complaints = []
+    for extra in worlds[1:]:
+        one = InvalidField(
+            f"one supervisor runs one World, and this one runs {worlds[0].resource.name}",
+            field="metadata.name",
+            value=extra.resource.name,
+            remedy="run another `agentworld up` for it, with a --data folder and a --port of its own",
+        )
+        complaints.append(Complaint(extra.source, str(extra), one))
+    name = worlds[0].resource.name
+    for item in items:
+        if not isinstance(item.resource, World) and item.resource.spec.world != name:
+            stray = InvalidField(
+                "names a World that does not run here",
+                field="spec.world",
+                value=item.resource.spec.world,
+                remedy=f"use {name}, or apply it where that World runs",
+            )
+            complaints.append(Complaint(item.source, str(item), stray))
+    return complaints
+
+
+def _check_plan(declared: DesiredState, signing_keys: Mapping[str, str]) -> list[Complaint]:
+    world = next(item for item in declared.items if isinstance(item.resource, World))
+    complaints = []
+    for item in declared.items:
+        if isinstance(item.resource, Validator) and item.resource.name not in signing_keys:
+            problem = why_not_named(declared.world, item.resource)
+            complaints += [] if problem is None else [Complaint(item.source, str(item), problem)]
+    topology = declared.topology()
+    complaints = complaints or [Complaint(world.source, str(world), problem) for problem in topology.problems]
+    if complaints:
+        return complaints
+    for node in topology.members:
+        used = signing_keys.get(node.name, node.key)
+        if used != node.key:
+            source = next((item.source for item in declared.items if item.identity == ("MembershipKey", node.key)), "")
+            other = InvalidField(
+                f"Validator {node.name} has signed with the keys of MembershipKey {used} from the start",
+                field="metadata.name",
+                value=node.key,
+                remedy=f"name the MembershipKey {used}, and raise its generation to rotate",
+            )
+            complaints.append(Complaint(source, f"MembershipKey {node.key}", other))
+    return complaints
+
+
+def _check_leaving(before: DesiredState | None, after: DesiredState, directory: Directory) -> list[Complaint]:
+    """Refuses to let more members go than the quorum can lose, by the rule that the plan of the directory follows."""
+    if after.world.spec.join is not None:
+        return []  # the other parties decide
+    members = [member.member_id for member in directory.members]
+    topology = after.topology(members)
+    leaving = _absent(members, topology)
+    left = [] if before is None else _absent(members, before.topology(members))
+    if set(leaving) <= set(left) or is_forced(topology):
+        return []
+    why = why_too_many(directory, leaving)
+    if why is None:
+        return []
+    world = next(item for item in after.items if isinstance(item.resource, World))
+    refused = InvalidField(
+        f"{', '.join(leaving)} may not leave: {why}",
+        field="spec.validators.replicas",
+        value=after.world.spec.validators.replicas,
+        remedy=f'the annotation {FORCE_REMOVE}: "true" of the World forces it',
+    )
+    return [Complaint(world.source, str(world), refused)]
+
+
+def _absent(members: Iterable[str], topology: Topology) -> list[str]:
+    staying = {node.node_id for node in topology.members}
+    return [name for name in members if name not in staying]
+
+
+def _surplus(world: World, name: str) -> Validator:
+    metadata = Metadata(name=name, labels={IMPLIED_LABEL: "true", WORLD_LABEL: world.name})
+    return Validator(metadata=metadata, spec=ValidatorSpec(world=world.name, validator_id=name))
+
+
+# Manifest fields without effect on one machine, reported one by one.
+
+_FOR_CLUSTERS: Mapping[type[Resource], tuple[str, ...]] = {
+    World: (
+        "spec.image",
+        "spec.validators.template",
+        "spec.gateway.template",
+        "spec.gateway.service.type",
+        "spec.gateway.service.annotations",
+        "spec.observers.template",
+        "spec.observers.service",
+        "spec.network.port",
+        "spec.network.networkPolicy",
+    ),
+    Validator: ("spec.identity", *(f"spec.{name}" for name in fields_of(ValidatorTemplate))),
+    MembershipKey: ("spec.secretRef",),
+}
+_INSTEAD = {
+    "spec.identity.secretRef": ": the identity is the node's identity.pem",
+    "spec.secretRef": ": the key is the file g<generation>.pem of the key's folder",
+}
+
+
+def unsupported_fields(resource: Resource) -> list[str]:
+    """Returns a sentence for each field that is set and that only a cluster can follow."""
+    subject = f"{type(resource).__name__} {resource.name}"
+    return [f"{subject}: {path} has no meaning on one machine{_INSTEAD.get(path, '')}" for path in _unused(resource)]
+
+
+def _unused(resource: Resource) -> list[str]:
+    """Returns the path of each field that is set and that only a cluster can follow."""
+    found = ["metadata.namespace"] if resource.metadata.namespace != Metadata(name="x").namespace else []
+    return found + [path for path in set_fields(resource.spec) if path.startswith(_FOR_CLUSTERS[type(resource)])]

@@ -1,0 +1,213 @@
+"""Node processes of a local world: configurations, ports and processes, pass by pass."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import sys
+from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
+
+from agentworld_core.errors import InvalidField
+from agentworld_core.messages import Directory
+from agentworld_core.planning.node_config import NodeConfig
+from agentworld_core.planning.topology import NodePlan, Topology, live_settings, node_settings, peers_elsewhere
+from agentworld_node.network.interface import split_address
+from agentworld_node.supervisor.processes import LOOPBACK, NodeProcess, bound_log, end_leftover, free_port, is_free
+from agentworld_node.supervisor.world_dir import WorldFolder
+
+_EVERYWHERE = "0.0.0.0"  # noqa: S104 - for a validator that other parties are to reach
+
+
+def listening_at(address: str) -> tuple[str, int]:
+    """Returns host and port on which a node listens that other parties reach at an address, if at any; 0: any port."""
+    host, port = split_address(address) if address else (LOOPBACK, 0)
+    # The address may be that of a router in front of this machine.
+    return LOOPBACK if host in (LOOPBACK, "localhost") else _EVERYWHERE, port
+
+
+class Fleet:
+    """Runs the nodes of one world.
+
+    Clients use ``entry_port``, 0 for any free one. The first gateway listens there, or without one the first validator.
+    It keeps the port while it runs, whoever is added.
+    """
+
+    def __init__(self, home: WorldFolder, *, entry_port: int):
+        self._home = home
+        self._entry_port = entry_port or free_port()
+        self._configs: dict[str, NodeConfig] = {config.node_id: config for config in home.node_configs()}
+        self._processes: dict[str, NodeProcess] = {}
+        self._started_with: dict[str, NodeConfig] = {}
+        self._entry = ""
+        self._elsewhere: list[dict[str, object]] = []
+
+    @property
+    def configs(self) -> tuple[NodeConfig, ...]:
+        """The configurations of all nodes that have a folder."""
+        return tuple(self._configs.values())
+
+    @property
+    def validators(self) -> tuple[str, ...]:
+        """The ids of the Validators that have a folder, running or not, with those that do not vote."""
+        return tuple(config.node_id for config in self.configs if config.key_folder)
+
+    @property
+    def gateway_url(self) -> str:
+        """Where clients reach the world."""
+        config = self._configs.get(self._entry)
+        return "" if config is None else f"http://{LOOPBACK}:{config.http_port}"
+
+    def process(self, node_id: str) -> NodeProcess | None:
+        """Returns the process of a node, None when it is not to run."""
+        return self._processes.get(node_id)
+
+    def is_restarting(self, node_id: str) -> bool:
+        """True for a moment after a node was started, unless it has failed since."""
+        process = self.process(node_id)
+        return process is not None and process.is_young and not process.trouble
+
+    def is_outdated(self, node_id: str) -> bool:
+        """True when a node runs with another configuration than it has now."""
+        return node_id in self._processes and self._configs[node_id] != self._started_with[node_id]
+
+    def log_file(self, node_id: str) -> Path:
+        """Returns where the node's output goes."""
+        return self._home.node_folder(node_id) / "log"
+
+    async def end_leftovers(self) -> list[str]:
+        """Ends nodes that a killed supervisor left behind, and returns their ids."""
+        folders = {config.node_id: self._home.node_folder(config.node_id) for config in self.configs}
+        ended = await asyncio.gather(*(end_leftover(folder) for folder in folders.values()))
+        return [node_id for node_id, was_running in zip(folders, ended, strict=True) if was_running]
+
+    def check_entry_port(self) -> None:
+        """Raises InvalidField when another program has the port that clients are to use."""
+        if not is_free(self._entry_port):
+            raise InvalidField(
+                "is taken by another program",
+                field="--port",
+                value=self._entry_port,
+                remedy="stop that program, or choose another port; 0 takes any free one",
+            )
+
+    def configure(self, topology: Topology, nodes: Iterable[NodePlan], directory: Directory | None = None) -> None:
+        """Writes the configurations of these nodes of the plan, what all follow, and where all listen.
+
+        Where other parties listen says the newest ``directory`` that is known.
+        """
+        if directory is not None:
+            self._elsewhere = peers_elsewhere(topology, directory)
+        in_order = [node.node_id for node in (*topology.followers("gateway"), *topology.nodes)]
+        has_port = [name for name in in_order if name in self._processes and self._is_at_entry(name)]
+        self._entry = (has_port or in_order)[0]
+        for node in nodes:
+            self._configs[node.node_id] = self._settled(self._config_of(topology, node))
+        self._home.save_entry_port(self._entry_port)
+        self._home.save_settings(live_settings(topology))
+        self._save()
+
+    async def run(self, wanted: Iterable[NodePlan], *, may_restart: bool, needed: Collection[str] = ()) -> bool:
+        """Starts what is wanted and stops everything else; a changed node is restarted, one a call, if allowed.
+
+        Those that are ``needed`` run on for now. Returns True while there was something to do.
+        """
+        names = {node.node_id for node in wanted}
+        surplus = [node_id for node_id in self._processes if node_id not in names]
+        missing = [node_id for node_id in sorted(names) if node_id not in self._processes]
+        await self._stop(surplus)
+        for node_id in missing:
+            self._start(node_id)
+        stale = [node_id for node_id in sorted(names) if self.is_outdated(node_id)]
+        if self._entry in names and not self._is_at_entry(self._entry) and is_free(self._entry_port):
+            stale.append(self._entry)  # who had the port of the clients has left
+        stale = [node_id for node_id in stale if node_id not in needed]
+        if stale and may_restart:
+            await self._stop(stale[:1])
+            self._start(stale[0])
+        return bool(surplus or missing or stale)
+
+    async def forget(self, node_id: str, *, data: bool) -> None:
+        """Takes a node that has left out of the world; its data goes too where that is asked for."""
+        await self._stop([node_id] if node_id in self._processes else [])
+        self._configs.pop(node_id, None)
+        self._home.remove_node(node_id, data=data)
+        self._save()
+
+    async def bound_logs(self) -> None:
+        """Keeps the logs of the nodes that run within their bound."""
+        for node_id in list(self._processes):
+            await asyncio.to_thread(bound_log, self.log_file(node_id))
+
+    async def stop(self) -> None:
+        """Stops every node."""
+        await self._stop(list(self._processes))
+
+    def _config_of(self, topology: Topology, node: NodePlan) -> NodeConfig:
+        folder = self._home.node_folder(node.node_id)
+        settings = node_settings(topology, node)
+        known = self._configs.get(node.node_id)
+        host, port = listening_at(node.address)
+        lease = dataclasses.replace(settings.lease, kind="file", path=str(self._home.lease_file))
+        return dataclasses.replace(
+            settings,
+            data_folder=str(folder / "data"),
+            key_folder=str(folder / "keys") if node.kind == "validator" else "",
+            identity_file=str(folder / "identity.pem"),
+            genesis_file=str(self._home.genesis_file),
+            peers_file=str(self._home.peers_file),
+            p2p_host=host,
+            announce=(node.address,) if node.address else (),
+            http_host=LOOPBACK,
+            p2p_port=port or (known.p2p_port if known else 0),
+            http_port=known.http_port if known else 0,
+            lease=settings.lease if topology.party else lease,
+        )
+
+    def _is_at_entry(self, node_id: str) -> bool:
+        return self._configs[node_id].http_port == self._entry_port
+
+    def _settled(self, config: NodeConfig) -> NodeConfig:
+        """Returns the configuration with ports; those of a node that runs stay, others must be free now."""
+        process = self._processes.get(config.node_id)
+        if process is not None and process.pid is not None:
+            return config
+        others = [other for other in self.configs if other.node_id != config.node_id]
+        # One that stands still has its ports, too: it would be answered for by who takes them.
+        taken = {0, self._entry_port, *(port for other in others for port in (other.http_port, other.p2p_port))}
+
+        def settled(port: int) -> int:
+            return port if port not in taken and is_free(port) else free_port()
+
+        http = self._entry_port if config.node_id == self._entry else settled(config.http_port)
+        return dataclasses.replace(
+            config, http_port=http, p2p_port=config.p2p_port if config.announce else settled(config.p2p_port)
+        )
+
+    def _prepare(self, node_id: str) -> None:
+        """Runs before each start of a node: a port that was taken since is exchanged for a free one."""
+        config = self._settled(self._configs[node_id])
+        if config != self._configs[node_id]:
+            self._configs[node_id] = config
+            self._save()
+        self._started_with[node_id] = config
+
+    def _start(self, node_id: str) -> None:
+        folder = self._home.node_folder(node_id)
+        process = NodeProcess(
+            node_id,
+            folder,
+            command=(sys.executable, "-m", "agentworld_node", "node", "--config", str(folder / "config.json")),
+            prepare=lambda: self._prepare(node_id),
+        )
+        self._started_with[node_id] = self._configs[node_id]
+        self._processes[node_id] = process
+        process.start()
+
+    async def _stop(self, node_ids: Sequence[str]) -> None:
+        await asyncio.gather(*(self._processes[node_id].stop() for node_id in node_ids))
+        for node_id in node_ids:
+            del self._processes[node_id]
+
+    def _save(self) -> None:
+        self._home.save_node_configs(self.configs, self._elsewhere)

@@ -1,0 +1,41 @@
+"""Prepare the nodes of a party for another copy of their genesis, after a founding that split."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from agentworld_client.util.os_errors import system_refused
+from agentworld_core.errors import InvalidField
+from agentworld_node.ledger.data_dir import read_world
+from agentworld_node.storage.audit_log import AUDIT
+from agentworld_node.storage.world_file import WORLD
+
+# These files contain the genesis hash. The record of votes must stay in place: a vote does not name its genesis, so a
+# validator that forgot its votes for block 1 would sign that height a second time, which counts as equivocation.
+_GENESIS_FILES = (f"{WORLD}-wal", f"{WORLD}-shm", WORLD, AUDIT)
+
+
+def set_aside_genesis_data(data_dirs: Sequence[Path], backup_dir: Path) -> None:
+    """Move the files that depend on the genesis from stopped nodes to ``backup_dir``, without overwriting any.
+
+    Raises InvalidField, and moves nothing, if a node has a block.
+    """
+    for data_dir in data_dirs:
+        with read_world(data_dir) as world:
+            if world.tip() is not None:
+                raise InvalidField(
+                    "has committed blocks under its genesis, which it would lose",
+                    field=str(data_dir),
+                    remedy="keep this genesis, and send the other parties the output of `agentworld invite`",
+                )
+    try:
+        for data_dir in data_dirs:
+            target_dir = backup_dir / data_dir.parent.name
+            target_dir.mkdir(parents=True, mode=0o700)
+            for name in _GENESIS_FILES:
+                if (data_dir / name).exists():
+                    shutil.move(data_dir / name, target_dir / name)
+    except OSError as error:
+        raise system_refused(error, "the files of the old genesis cannot be moved", path=backup_dir) from error

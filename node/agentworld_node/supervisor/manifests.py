@@ -1,0 +1,369 @@
+"""Manifests and module files from folders, read as ``kubectl apply`` reads them.
+
+Everything that is wrong in any of them is reported at once, each with its file, object, field, value and remedy.
+Objects of other APIs, which one folder may hold for Kubernetes, are left out and named.
+"""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, ClassVar
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidField
+from agentworld_core.manifests.crd_rules import beyond_definition
+from agentworld_core.manifests.fields import InvalidManifest
+from agentworld_core.manifests.resources import GROUP, KINDS, Resource, World, parse_manifest
+from agentworld_core.manifests.world_spec import GenesisSpec
+from agentworld_core.messages import GENESIS_LIMIT, GenesisModule
+from agentworld_core.planning.genesis import (
+    ARTIFACT_LABEL,
+    Source,
+    artifacts_of,
+    named_config_maps,
+    names_blobs,
+    resolve_modules,
+)
+from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_node.util.input_files import STANDARD_INPUT, read_file, source_name
+from agentworld_node.util.yaml_documents import read_documents
+
+MAX_FILE_BYTES = 4 * 1024 * 1024
+MAX_FILES = 1000
+SUFFIXES = (".yaml", ".yml", ".json")
+
+
+@dataclass(frozen=True)
+class Complaint:
+    """One thing that is wrong with what was given: where it stands, about which object, and what."""
+
+    source: str
+    subject: str
+    error: AgentWorldError
+
+    def as_dict(self) -> dict[str, object]:
+        """The JSON form: source and object beside the error's own fields."""
+        return {"source": self.source, "object": self.subject, **self.error.as_dict()}
+
+    def __str__(self) -> str:
+        return ": ".join(part for part in (self.source, self.subject, str(self.error)) if part)
+
+
+class RefusedManifests(AgentWorldError):
+    """Manifests are refused as a whole; ``complaints`` lists everything that is wrong with them."""
+
+    code: ClassVar[str] = "invalid_manifest"
+
+    def __init__(self, complaints: Sequence[Complaint]):
+        self.complaints = tuple(complaints)
+        count = f"{len(self.complaints)} problems" if len(self.complaints) > 1 else "one problem"
+        super().__init__(f"nothing was applied because of {count}")
+
+    def as_dict(self) -> dict[str, object]:
+        """Adds the list of complaints."""
+        return {**super().as_dict(), "complaints": [complaint.as_dict() for complaint in self.complaints]}
+
+    def __str__(self) -> str:
+        return "\n  ".join([f"{self.message}:", *map(str, self.complaints)])
+
+
+@dataclass(frozen=True)
+class Given:
+    """A manifest of ours as it was given, parsed, with where it came from."""
+
+    manifest: dict[str, Any]
+    resource: Resource
+    source: str = dataclasses.field(compare=False)
+
+    @property
+    def identity(self) -> tuple[str, str]:
+        """The kind and name of the object."""
+        return type(self.resource).__name__, self.resource.name
+
+    def __str__(self) -> str:
+        return "{} {}".format(*self.identity)
+
+
+@dataclass(frozen=True)
+class Reading:
+    """What a set of files holds: our manifests, ConfigMaps that a World names, a sentence about each other object.
+
+    ``secrets`` are the entries of Secrets that a World names, by the file in which a node finds them.
+    """
+
+    given: tuple[Given, ...]
+    notices: tuple[str, ...]
+    config_maps: tuple[ConfigMap, ...] = ()
+    secrets: Mapping[str, bytes] = dataclasses.field(default_factory=dict, repr=False)
+
+
+def read_manifests(paths: Iterable[Path]) -> Reading:
+    """Returns all manifests of files and of the YAML and JSON files of folders, or raises RefusedManifests."""
+    complaints: list[Complaint] = []
+    documents = _all_documents(paths, complaints)
+    if not documents and not complaints:
+        remedy = "give a YAML file with a World; `agentworld init` writes one"
+        nothing = InvalidField("holds no manifest", remedy=remedy)
+        raise RefusedManifests([Complaint(", ".join(map(source_name, paths)), "", nothing)])
+    reading = parse_documents(documents, complaints)
+    complaints += [
+        Complaint(item.source, str(item), problem)
+        for item in reading.given
+        for problem in beyond_definition(item.resource, item.manifest)
+    ]
+    if complaints:
+        raise RefusedManifests(complaints)
+    return reading
+
+
+def documents_in(paths: Iterable[Path]) -> list[tuple[str, object]]:
+    """Returns the objects of such files, each with where it stands; raises RefusedManifests for what is no YAML."""
+    complaints: list[Complaint] = []
+    documents = _all_documents(paths, complaints)
+    if complaints:
+        raise RefusedManifests(complaints)
+    return documents
+
+
+def secret_entries(document: object) -> dict[str, bytes]:
+    """Returns the entries of the manifest of a Secret, none for any other object."""
+    if not isinstance(document, dict) or document.get("kind") != "Secret":
+        return {}
+    return _entries(document, texts="stringData", encoded="data")
+
+
+def parse_documents(documents: Iterable[tuple[str, object]], complaints: Iterable[Complaint] = ()) -> Reading:
+    """Returns the parsed manifests of (source, document) pairs; raises RefusedManifests, adding to these complaints."""
+    found = list(complaints)
+    given: dict[tuple[str, str], Given] = {}
+    foreign: list[tuple[str, Any]] = []
+    for source, document in documents:
+        if _is_foreign(document):
+            foreign.append((source, document))
+            continue
+        if isinstance(document, dict) and document and not document.keys() & {"apiVersion", "metadata", "spec"}:
+            remedy = "name the files of the world alone with -f, or put the others into a folder of their own"
+            found.append(Complaint(source, "", InvalidField("is no manifest", remedy=remedy)))
+            continue
+        try:
+            item = Given(dict(document) if isinstance(document, dict) else {}, parse_manifest(document), source)
+        except InvalidManifest as error:
+            found += [Complaint(source, error.subject, violation) for violation in error.violations]
+            continue
+        if item.identity in given:
+            twice = InvalidField("is given twice", value=given[item.identity].source, remedy="keep one of them")
+            found.append(Complaint(source, str(item), twice))
+        given[item.identity] = item
+    worlds = [item.resource for item in given.values() if isinstance(item.resource, World)]
+    secrets, others = _take_secrets(foreign, worlds, found)
+    config_maps, notices = _sort_foreign(others, worlds, found)
+    if found:
+        raise RefusedManifests(found)
+    return Reading(tuple(given.values()), tuple(notices), tuple(config_maps), secrets)
+
+
+def _take_secrets(
+    foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
+) -> tuple[dict[str, bytes], list[tuple[str, Any]]]:
+    """Returns what nodes need of Secrets, and the objects that are no such Secrets."""
+    needed = [secret for world in worlds for secret in world.spec.secrets]
+    found, others = {}, []
+    for source, document in foreign:
+        wanted = [item for item in needed if _name_of(document) == f"Secret {item.name}"]
+        try:
+            entries = _entries(document, texts="stringData", encoded="data") if wanted else {}
+        except InvalidField as error:
+            error.value = None  # what is secret is not shown
+            complaints.append(Complaint(source, _name_of(document), error))
+            continue
+        found.update({item.file_name: entries[item.key] for item in wanted if item.key in entries})
+        others += [] if wanted else [(source, document)]
+    return found, others
+
+
+def _sort_foreign(
+    foreign: list[tuple[str, Any]], worlds: list[World], complaints: list[Complaint]
+) -> tuple[list[ConfigMap], list[str]]:
+    """Returns the ConfigMaps in which modules of a genesis are looked for, and a sentence about everything else."""
+    specs = [world.spec.genesis for world in worlds]
+    config_maps, notices = [], []
+    for source, document in foreign:
+        if not is_wanted(document, specs):
+            notices.append(f"{source}: {_name_of(document)} is of another API and has no meaning on one machine")
+            continue
+        try:
+            config_maps.append(read_config_map(document))
+        except InvalidField as error:
+            complaints.append(Complaint(source, _name_of(document), error))
+    return config_maps, notices
+
+
+def _files(paths: Iterable[Path], complaints: list[Complaint]) -> Iterator[Path]:
+    for path in paths:
+        if path == STANDARD_INPUT:
+            yield path
+        elif path.is_dir():
+            inside = sorted(item for item in path.iterdir() if item.suffix.lower() in SUFFIXES and item.is_file())
+            if len(inside) > MAX_FILES:
+                error = InvalidField(f"holds more than {MAX_FILES} files", remedy="name the files that matter")
+                complaints.append(Complaint(str(path), "", error))
+                continue
+            yield from inside
+        elif path.exists():
+            yield path
+        else:
+            missing = InvalidField("there is no such file or folder", remedy="correct the path given with -f")
+            complaints.append(Complaint(str(path), "", missing))
+
+
+def _all_documents(paths: Iterable[Path], complaints: list[Complaint]) -> list[tuple[str, object]]:
+    return [
+        (source_name(path), document) for path in _files(paths, complaints) for document in _documents(path, complaints)
+    ]
+
+
+def _documents(path: Path, complaints: list[Complaint]) -> list[object]:
+    source = source_name(path)
+    try:
+        documents = read_documents(read_file(path, most=MAX_FILE_BYTES), field=source)
+    except InvalidField as error:
+        error.field = None
+        complaints.append(Complaint(source, "", error))
+        return []
+    return [item for document in documents for item in _items(document)]
+
+
+def _items(document: object) -> list[object]:
+    if isinstance(document, dict) and document.get("kind") == "List" and isinstance(document.get("items"), list):
+        return list(document["items"])
+    return [document]
+
+
+def _is_foreign(document: object) -> bool:
+    """True for an object of another API; of one of our kinds, or without a version, it is a mistaken one of ours."""
+    if not isinstance(document, dict) or document.get("kind") in KINDS:
+        return False
+    version = document.get("apiVersion")
+    return isinstance(version, str) and bool(version) and version.split("/")[0] != GROUP
+
+
+def _name_of(document: Any) -> str:
+    metadata = document.get("metadata")
+    name = metadata.get("name") if isinstance(metadata, dict) else None
+    return f"{document.get('kind') or 'an object'} {name or ''}".strip()
+
+
+# Genesis modules on one machine: from ConfigMaps among the manifests, or files beside them.
+#
+# A folder beside the World's manifest stands for the ConfigMap of its name, as ``kubectl create configmap NAME --from-
+# file=FOLDER`` would make it. A blob is looked for by its content id in the folder of the World's manifest, in the
+# folders there, and in ConfigMaps that carry the label which an operator asks for.
+
+MAX_CODE_FILES = 256
+STATE_SUFFIX = ".state"
+_SUFFIXES = (".wasm", ".json", STATE_SUFFIX)
+
+
+@dataclass(frozen=True)
+class ConfigMap:
+    """A ConfigMap that was given among the manifests; blobs of a genesis are looked for in one with the label."""
+
+    name: str
+    has_label: bool
+    source: Source
+
+
+def is_wanted(document: Mapping[str, Any], specs: Iterable[GenesisSpec]) -> bool:
+    """True for a ConfigMap that one of these names, or in which the blobs of one are looked for."""
+    metadata = document.get("metadata")
+    if document.get("kind") != "ConfigMap" or not isinstance(metadata, Mapping):
+        return False
+    has_label = _has_label(metadata)
+    return any(metadata.get("name") in named_config_maps(item) or (has_label and names_blobs(item)) for item in specs)
+
+
+def read_config_map(document: Mapping[str, Any]) -> ConfigMap:
+    """Returns the ConfigMap of a manifest that is wanted; raises InvalidField that names the value that is none."""
+    files = _entries(document, texts="data", encoded="binaryData")
+    name = str(document["metadata"]["name"])
+    return ConfigMap(name, _has_label(document["metadata"]), Source(f"ConfigMap {name}", files))
+
+
+def _entries(document: Mapping[str, Any], *, texts: str, encoded: str) -> dict[str, bytes]:
+    """Returns the entries of a ConfigMap or Secret as bytes."""
+    files: dict[str, bytes] = {}
+    for field in (encoded, texts):  # as for Kubernetes, the text counts where both hold an entry
+        values = document.get(field) or {}
+        if not isinstance(values, Mapping):
+            raise InvalidField("must be a mapping", field=field, value=values)
+        for key, value in values.items():
+            if not isinstance(value, str):
+                raise InvalidField("must be text", field=f"{field}.{key}", value=value)
+            files[str(key)] = value.encode() if field == texts else _decoded(value, f"{field}.{key}")
+    return files
+
+
+def _has_label(metadata: Mapping[str, Any]) -> bool:
+    labels = metadata.get("labels")
+    return isinstance(labels, Mapping) and labels.get(ARTIFACT_LABEL) == "true"
+
+
+def _decoded(value: str, field: str) -> bytes:
+    try:
+        return base64.b64decode("".join(value.split()), validate=True)
+    except ValueError as error:
+        raise InvalidField("is not base64", field=field, value=value[:64]) from error
+
+
+def first_modules(world: Given, config_maps: Iterable[ConfigMap]) -> tuple[GenesisModule, ...]:
+    """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
+    genesis = world.resource.spec.genesis if isinstance(world.resource, World) else GenesisSpec()
+    if not (genesis.modules or genesis.state):
+        return ()
+    from agentworld_sandbox import WasmSandbox  # the engine is loaded only where there is code to check
+
+    modules, problems = find_modules(genesis, config_maps, Path(world.source).parent, sandbox=WasmSandbox())
+    if problems:
+        raise RefusedManifests([Complaint(world.source, str(world), problem) for problem in problems])
+    return modules
+
+
+def find_modules(
+    genesis: GenesisSpec, config_maps: Iterable[ConfigMap], folder: Path, *, sandbox: Sandbox
+) -> tuple[tuple[GenesisModule, ...], tuple[InvalidField, ...]]:
+    """Returns the modules and the state that a genesis names, and everything that is wrong with them.
+
+    ``folder`` is that of the World's manifest. Raises InvalidField for a file that cannot be read.
+    """
+    given = list(config_maps)
+    sources = {item.name: item.source for item in given}
+    references = [artifact.config_map_key_ref for artifact in artifacts_of(genesis)]
+    for reference in [item for item in references if item and item.name not in sources]:
+        if (folder / reference.name).is_dir():
+            sources[reference.name] = _folder(folder / reference.name, reference.key)
+    others = []
+    if names_blobs(genesis):
+        others.append(_folder(folder))
+        others += [_folder(path) for path in sorted(folder.iterdir())[:MAX_CODE_FILES] if path.is_dir()]
+    named = {name: sources[name] for name in named_config_maps(genesis) if name in sources}
+    labelled = [item.source for item in given if item.has_label and item.name not in named]
+    found = resolve_modules(genesis, config_maps=named, others=[*labelled, *others], sandbox=sandbox)
+    return found.modules, found.problems
+
+
+def _folder(folder: Path, key: str = "") -> Source:
+    """Returns the modules and manifests of a folder, and the file that is named by its key."""
+    files: dict[str, bytes] = {}
+    try:
+        inside = sorted(folder.iterdir(), key=lambda path: (path.name != key, path.name))
+        paths = [path for path in inside if (path.suffix in _SUFFIXES or path.name == key) and path.is_file()]
+        for path in paths[:MAX_CODE_FILES]:
+            with path.open("rb") as file:
+                # One byte more than is allowed is enough to be refused as too large.
+                files[path.name] = file.read((GENESIS_LIMIT if path.suffix == STATE_SUFFIX else MAX_FILE_BYTES) + 1)
+    except OSError as error:
+        raise InvalidField(f"cannot be read: {error.strerror}", field="spec.genesis.modules", value=folder) from error
+    return Source(f"folder {folder}", files)

@@ -1,0 +1,318 @@
+"""Driver of a world on one machine: one pass from the current to the desired state.
+
+A pass asks the nodes, drives keys and members one step further, and starts and stops processes. Nothing is remembered
+that matters: a supervisor that is killed anywhere continues with its next first pass.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+import shlex
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+
+from agentworld_client.clock_skew import ClockSkew
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.startup import round_progress
+from agentworld_client.status import NodeStatus, height_to_have, reached_height
+from agentworld_client.util.clock import monotonic_ms, unix_ms
+from agentworld_control import conditions as reasons
+from agentworld_control.backend import Signed
+from agentworld_control.health import Situation
+from agentworld_control.membership import MembershipPass, Observation, drive_membership
+from agentworld_control.restore.key_backup import as_applied, seal
+from agentworld_control.signature_collector import draft_of_genesis, governance_signers, make_genesis, with_signatures
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField, NotAvailable
+from agentworld_core.ids import peer_id_of
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.resources import MembershipKey, World
+from agentworld_core.membership.directory import find_member
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.rotation import RotationProgress
+from agentworld_core.messages import Genesis, GenesisModule, KeyEntry
+from agentworld_core.planning.rollout import wait_for_others
+from agentworld_core.planning.topology import NodePlan, Topology
+from agentworld_core.signing import Ed25519Signer
+from agentworld_node.supervisor.desired import DesiredState
+from agentworld_node.supervisor.fleet import Fleet
+from agentworld_node.supervisor.status_poller import StatusPoller
+from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder
+
+log = logging.getLogger(__name__)
+
+NOTE_AGAIN_MS = 60_000
+"""How old the note of the height that the world has reached may be while it makes blocks."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Pass(Situation):
+    """What one pass knows at its end: besides the situation, the files and processes of the world."""
+
+    folder: Path
+    acted: bool = False
+    faults: tuple[tuple[str, str], ...] = ()
+    """Reason and message of what is wrong and only this machine can see."""
+
+    def how_to_sign(self, draft: Draft) -> str:
+        file = shlex.quote(str(self.folder / UNSIGNED / draft.file_name))
+        return f"agentworld governance sign {file}{'' if draft.is_shared else ' --key KEY'}"
+
+    def describe_own_skew(self, skew: ClockSkew) -> str:
+        return skew.describe("this machine's clock")
+
+    def roll_waits(self, node: NodePlan) -> str:
+        """Returns what a node waits for before it is started anew: the other parties of a shared world."""
+        if self.directory is None:
+            return ""
+        step = wait_for_others(self.directory, node.node_id, present=self.present, now_ms=self.now_ms)
+        return "" if step is None else step.waits
+
+    def how_to_restore(self) -> str:
+        data = shlex.quote(str(self.folder))
+        says = f"stop the world and put a copy of {data}/nodes/NODE/data back"
+        return f"{says}; the other nodes take the blocks from there"
+
+
+class WorldDriver:
+    """Runs the passes of one world; ``declared`` may be exchanged between two of them."""
+
+    def __init__(self, home: WorldFolder, fleet: Fleet, poller: StatusPoller, declared: DesiredState):
+        self.declared = declared
+        self._home = home
+        self._fleet = fleet
+        self._poller = poller
+        self._membership = MembershipPass()
+        self._genesis_hash = ""
+        self._reached_last = home.reached()
+        self._noted_ms = 0
+        self._complaint = ""
+
+    def found(self, modules: Sequence[GenesisModule] = ()) -> Genesis | Draft:
+        """Makes what a world begins with: identities, keys, genesis with its modules. What exists stays as it is.
+
+        A Draft waits for signatures of keys that are kept elsewhere: the genesis, or the directory that brings new
+        validators into a world that was restored without the keys of the old ones.
+        """
+        topology = self.declared.topology(self._fleet.validators)
+        self._make_material(topology)
+        genesis, home = self._home.genesis(), MachineHome(self._home, self._poller, topology)
+        self._fleet.configure(
+            topology, topology.nodes, self._home.last_directory() or (genesis.directory if genesis else None)
+        )
+        if genesis is None:
+            genesis = make_genesis(home, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
+            if genesis is None:
+                raise InvalidField("has no key for each member yet", field=str(self._home.folder))
+            draft = draft_of_genesis(home, topology, genesis)
+            if draft.lacks():
+                self._home.save_unsigned({draft.file_name: draft.encode()}, before=home.unsigned())
+                return draft
+            self._home.save_genesis(genesis)
+        renewal = self._home.renewal()
+        if renewal is not None:
+            renewal = with_signatures(home, topology, renewal)
+            if renewal.lacks():
+                self._home.save_unsigned({renewal.file_name: renewal.encode()}, before=home.unsigned())
+                return renewal
+            self._home.save_renewal(renewal)
+        self._genesis_hash = genesis_hash(genesis)
+        return genesis
+
+    async def run_once(self) -> Pass:
+        """Looks, decides and acts once."""
+        topology = self.declared.topology(self._fleet.validators)
+        self._make_material(topology)
+        await self._poller.poll(self._fleet.configs)
+        seen, spec = self._look(topology), topology.world.spec
+        home = MachineHome(self._home, self._poller, topology)
+        acting = not spec.paused and not spec.hibernated
+        self._membership = await drive_membership(home, seen, acting=acting, before=self._membership)
+        answers = seen.statuses.values()
+        compared = max(answers, key=lambda status: status.reconciliation.compared_ms, default=None)
+        gateways = [seen.statuses.get(node.name) for node in topology.followers("gateway")]
+        found = Pass(
+            **vars(seen),
+            membership=self._membership,
+            genesis_hash=self._genesis_hash,
+            unsigned=self._membership.unsigned,
+            followers=tuple(node.name for node in topology.nodes if node.kind != "validator"),
+            serves_clients=any(status is not None and status.in_sync for status in gateways),
+            comparer=compared.node_id if compared else "",
+            double_votes=[(item.validator_id, item.key_id) for status in answers for item in status.evidence],
+            missing_secrets=tuple(self._home.missing_secrets(spec.revocation.delivery.secrets)),
+            dead_letters={name: (item.alerts.dead, item.alerts.pending) for name, item in seen.statuses.items()},
+            reached=self._reached(topology.world, answers),
+            restarting=[node.name for node in topology.members if self._fleet.is_restarting(node.node_id)],
+            folder=self._home.folder,
+            startups={
+                node.name: round_progress(self._poller.startups[node.node_id].description)
+                for node in topology.nodes
+                if node.node_id in self._poller.startups
+            },
+            faults=tuple(
+                (reasons.FOREIGN_OBJECT, f"{item.node_id} runs another world: its genesis is {item.genesis_hash}")
+                for item in self._poller.reachable()
+                if item.genesis_hash not in ("", self._genesis_hash)
+            ),
+        )
+        return dataclasses.replace(found, acted=await self._run_nodes(found) or self._membership.moved)
+
+    def _reached(self, world: World, answers: Collection[NodeStatus]) -> int:
+        """Returns a height that the world is known to have had, unless a person lets it go on from an older one."""
+        noted = self._home.reached()
+        known = max(noted, reached_height(answers, self._membership.directory))
+        self._reached_last = height_to_have(known, answers, world.metadata.annotations)
+        # Not each height, which would write to the disk again and again.
+        if not noted <= self._reached_last < 2 * noted or monotonic_ms() - self._noted_ms > NOTE_AGAIN_MS:
+            self.note_reached()
+        return self._reached_last
+
+    def note_reached(self) -> None:
+        """Notes the height that the world has reached, as it does before the nodes stop and now and then."""
+        if self._reached_last != self._home.reached():
+            self._home.save_reached(self._reached_last)
+        self._noted_ms = monotonic_ms()
+
+    def unsigned(self, draft: Draft) -> Pass:
+        """Returns what is known of a world that begins when a document has been signed."""
+        seen = self._look(self.declared.topology(self._fleet.validators))
+        return Pass(**vars(seen), unsigned=(draft,), folder=self._home.folder)
+
+    def _make_material(self, topology: Topology) -> None:
+        """Makes the first keys, identities and key folders."""
+        self._home.make_first_keys(topology)
+        for node in topology.nodes:
+            self._home.identity(node.node_id)
+            if node.kind == "validator" and not (self._home.node_folder(node.node_id) / "keys" / "active").exists():
+                active = self._home.ring(node.key).active_key_id
+                self._home.write_key_folder(node.node_id, self._home.signers(node.key), active)
+
+    def _keep_keys(self, topology: Topology) -> None:
+        """Gives nodes the keys of the world for its bucket, signed by governance; made again only after a change."""
+        before, home = self._home.sealed_keys(), self._home
+        kept = home.kept([as_applied(manifest) for manifest in self.declared.manifests()], topology)
+        try:
+            sealed = seal(
+                kept,
+                topology.world.spec.backup.recipients,
+                before=before,
+                now_ms=unix_ms(),
+                genesis_hash=self._genesis_hash,
+                signers=governance_signers(home, topology),
+            )
+        except NotAvailable as error:
+            if self._complaint != str(error):
+                log.warning("%s", error)
+            self._complaint = str(error)
+        else:
+            if sealed != before:
+                home.save_sealed_keys(sealed)
+
+    def _peer_ids(self, topology: Topology) -> dict[str, str]:
+        return {node.name: peer_id_of(self._home.identity(node.node_id).public_key) for node in topology.nodes}
+
+    def _look(self, topology: Topology) -> Observation:
+        """Returns what nodes and files say; one of another world, which may have taken a port, does not count."""
+        answers = {report.node_id: report for report in self._poller.reachable()}
+        found = {node.name: answers[node.node_id] for node in topology.nodes if node.node_id in answers}
+        known_at = self._home.members_known_at()
+        return Observation(
+            topology=topology,
+            genesis=self._home.genesis(),
+            statuses={name: item for name, item in found.items() if item.genesis_hash in ("", self._genesis_hash)},
+            peer_ids=self._peer_ids(topology),
+            now_ms=unix_ms(),
+            members_known_at=height_to_have(known_at, found.values(), topology.world.metadata.annotations),
+        )
+
+    async def _run_nodes(self, seen: Pass) -> bool:
+        topology = seen.topology
+        staying = [node for node in topology.nodes if not has_left(node, seen)]
+        left = [node for node in topology.nodes if node not in staying]
+        gone = [node.node_id for node in left if node.name not in [item.name for item in self.declared.validators]]
+        planned = [node.node_id for node in topology.nodes]
+        # Validators are planned until they have left; a gateway or observer goes as soon as there are fewer replicas.
+        gone += [config.node_id for config in self._fleet.configs if config.node_id not in planned]
+        for node_id in gone:
+            await self._fleet.forget(node_id, data=topology.world.spec.deletion_policy == "Delete")
+        # Also while nodes are behind: they need the newest addresses to catch up.
+        if topology.party and seen.directory is not None:
+            self._home.save_last_directory(seen.directory)
+        self._fleet.configure(topology, staying, self._home.last_directory())
+        if topology.world.spec.backup.recipients or self._home.sealed_keys().name:
+            self._keep_keys(topology)
+        wanted = [node for node in staying if not seen.is_suspended(node)]
+        in_sync = [report.node_id for report in self._poller.reachable() if report.in_sync]
+        needed = [node.node_id for node in wanted if seen.roll_waits(node)]
+        return await self._fleet.run(wanted, may_restart=all(node.node_id in in_sync for node in wanted), needed=needed)
+
+
+def has_left(node: NodePlan, seen: Pass) -> bool:
+    """True when a node that should leave is no member any more, neither now nor in the epoch that is on its way."""
+    current, pending = seen.membership.in_force, seen.membership.pending
+    if not node.leaving or current is None:
+        return False
+    directories = [current] if pending is None else [current, pending]
+    return all(find_member(directory, node.node_id) is None for directory in directories)
+
+
+class MachineHome:
+    """Gives the membership driver the keys and documents of a folder (``agentworld_control.backend.Home``)."""
+
+    def __init__(self, folder: WorldFolder, poller: StatusPoller, topology: Topology):
+        self._folder = folder
+        self.ring = folder.ring
+        self.signers = folder.signers
+        self.signed = folder.signed
+        self._unsigned = folder.unsigned()
+        self._poller = poller
+        self._node_ids = {node.name: node.node_id for node in topology.nodes}
+
+    async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
+        """Copies the lost keys of a validator back from the folder of its node."""
+        node_id = self._node_ids.get(key.spec.validator, "")
+        if node_id and self._folder.recover_keys(key.name, node_id, [entry.key_id for entry in trusted]):
+            log.warning("the keys of %s were gone, and come back from the folder of %s", key.name, node_id)
+            return
+        lost = self._folder.lost_key(key.name, trusted[0].generation)
+        remedy = "put a copy of it back. Until then the world goes on, and its members and keys stay"
+        if node_id:
+            remedy = f"put a copy of it back. {node_id} gets another key if enough others can vote"
+        raise InvalidField(f"{lost} is gone", remedy=remedy)
+
+    async def make_key(self, key: MembershipKey, generation: int) -> None:
+        """Makes the private key of a generation, or notes the public one of a key that is kept elsewhere."""
+        if key.spec.public_key:
+            self._folder.note_public_key(key.name, generation, key.spec.public_key, asked=key.spec.generation)
+        else:
+            self._folder.make_key(key.name, generation, asked=key.spec.generation)
+
+    async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
+        """Stores how far a rotation is, and which generation signs."""
+        self._folder.save_rotation(key, progress, active_key_id)
+
+    async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
+        """Writes the key folder of a validator."""
+        self._folder.write_key_folder(node.node_id, signers, active_key_id)
+
+    async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
+        """Deletes private keys."""
+        self._folder.destroy_keys(key, key_ids)
+
+    async def store(self, signed: Signed) -> None:
+        """Stores the signed documents."""
+        self._folder.save_signed(signed)
+
+    def unsigned(self) -> Mapping[str, bytes]:
+        """Returns the files that waited for signatures when this pass began."""
+        return self._unsigned
+
+    async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
+        """Leaves these files alone there."""
+        self._folder.save_unsigned(files, before=self._unsigned)
+
+    def client(self, node: str) -> GatewayClient:
+        """Returns the connection to a node."""
+        return self._poller.client(self._node_ids[node])

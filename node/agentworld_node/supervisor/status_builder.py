@@ -1,0 +1,232 @@
+"""Summary of a pass for people and programs."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, Sequence
+
+from agentworld_client.deadlines import check_deadlines
+from agentworld_client.startup import Startup
+from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
+from agentworld_client.util.clock import moment_text
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import TRUE, dated, true
+from agentworld_control.health import judge, one_of_each
+from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
+from agentworld_core.membership.parties import address_of, party_of
+from agentworld_core.membership.rotation import Done, Rotation, Wait, is_at_rest
+from agentworld_core.planning.topology import NodePlan
+from agentworld_node.supervisor.fleet import Fleet
+from agentworld_node.supervisor.processes import LOOPBACK
+from agentworld_node.supervisor.reconciler import Pass, has_left
+from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
+from agentworld_node.supervisor.status_poller import StatusPoller
+
+_AT_REST = ("Voting", "Serving", "Suspended", "Stopped")
+_ELSEWHERE = (reasons.AS_EXPECTED, reasons.STARTING, reasons.NODES_UNREACHABLE, reasons.NODES_PENDING, reasons.ROTATION)
+"""Reasons that change all the time while a world starts or a key rotates: the rows of nodes and keys tell of them."""
+
+# Reasons of Degraded that are notes and not problems, because commands that wait for the world to settle fail on a
+# problem. Validators that are away or slow may come back by themselves. A world with a wrong clock, a nearly full state
+# or a postponed beat must still start, because only a running world can get a higher limit or corrected rules.
+_WARNINGS = (
+    reasons.NODES_NOT_READY,
+    reasons.QUORUM_LOST,
+    reasons.PROGRESS_DEADLINE_EXCEEDED,
+    CLOCKS_DIFFER,
+    reasons.STATE_NEARLY_FULL,
+    reasons.BEAT_POSTPONED,
+)
+
+
+def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldState) -> WorldState:
+    """Returns the state of the world after a pass; ``base`` is the one before it."""
+    spec, directory, pending = seen.topology.world.spec, seen.directory, seen.membership.pending
+    nodes = tuple(_node(node, seen, fleet, poller) for node in seen.topology.nodes)
+    stuck = [(reasons.NODE_CRASHING, f"{node.node_id} {node.message}") for node in nodes if node.stuck]
+    state = with_findings(base, dataclasses.replace(seen, faults=(*seen.faults, *stuck)))
+    newest = max(seen.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
+    revocations = tuple(_revocations(seen))
+    storage = seen.storage
+    outdated = [(node.name, seen.roll_waits(node)) for node in seen.topology.nodes if fleet.is_outdated(node.node_id)]
+    rolls = [f"{reasons.ROLLOUT_PENDING}: {name} starts anew later: {why}" for name, why in outdated if why]
+    plan, progress = seen.membership.plan, None if spec.hibernated else progress_of(seen.statuses.values(), directory)
+    has_quorum = any(row["type"] == reasons.QUORUM_AVAILABLE and row["status"] == TRUE for row in state.conditions)
+    phase = "Starting" if directory is None else "Running" if has_quorum else "NoQuorum"
+    if spec.paused or spec.hibernated:
+        phase = "Hibernated" if spec.hibernated else "Paused"
+    return dataclasses.replace(
+        state,
+        gateway=fleet.gateway_url,
+        phase=phase,
+        height=newest.head.height,
+        block_hash=newest.head.block_hash,
+        state_root=newest.head.state_root,
+        writer=newest.writer,
+        term=newest.writer_term,
+        epoch=0 if directory is None else directory.epoch,
+        pending_epoch=0 if pending is None else pending.epoch,
+        voting=len(seen.available),
+        members=0 if directory is None else len(directory.members),
+        tolerates=seen.tolerates,
+        party=seen.topology.party,
+        others=tuple(_others(seen)),
+        nodes=nodes,
+        # Without a node in sync there is no plan, and no key changes either.
+        keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else base.keys,
+        revocations=revocations,
+        notes=(*state.notes, *_waits(seen), *rolls, *_not_backed_up(storage)),
+        settled=_is_settled(seen, nodes, revocations) and not state.problems and not rolls,
+        stalled=progress is not None and progress.stalled,
+        progress="" if progress is None else progress.message,
+        storage=storage,
+    )
+
+
+def with_findings(base: WorldState, seen: Pass) -> WorldState:
+    """Returns a state with what is wrong with the world or under way, as conditions and in words."""
+    before = {row["type"]: row for row in base.conditions}
+    found = judge(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in seen.faults])
+    deadlines = check_deadlines(seen, found, base.waits)
+    found += deadlines.overdue
+    faults = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
+    told = [*_ELSEWHERE, *(item.reason for item in faults)]
+    if any(item.reason == reasons.QUORUM_LOST for item in found):
+        told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they name the same validators again
+    return dataclasses.replace(
+        base,
+        conditions=tuple(dated(one_of_each(found), before, now_ms=seen.now_ms)),
+        waits=deadlines.waits,
+        problems=tuple(f"{item.reason}: {item.message}" for item in faults),
+        notes=tuple(dict.fromkeys(f"{item.reason}: {item.message}" for item in found if item.reason not in told)),
+    )
+
+
+def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> NodeState:
+    report = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
+    process = fleet.process(node.node_id)
+    config = next((config for config in fleet.configs if config.node_id == node.node_id), None)
+    phase, message = _phase(node, seen, fleet, report, startup=poller.startups.get(node.node_id))
+    return NodeState(
+        name=node.name,
+        node_id=node.node_id,
+        kind=node.kind,
+        phase=phase,
+        pid=None if process is None else process.pid,
+        restarts=0 if process is None else max(0, process.starts - 1),
+        url="" if config is None else f"http://{LOOPBACK}:{config.http_port}",
+        height=report.head.height,
+        lag=report.lag,
+        state_root=report.head.state_root,
+        epoch=report.directory.epoch,
+        active_key_id=report.active_key_id,
+        message=message,
+        stuck=phase == "Failed" and process is not None and process.is_stuck,
+        is_loading=phase == "Starting" and node.node_id in poller.startups,
+        regaining=node.name in seen.statuses and report.regaining,
+    )
+
+
+def _others(seen: Pass) -> Iterator[MemberState]:
+    phases = dict.fromkeys(seen.available, "Waiting") | dict.fromkeys(seen.present, "Voting")
+    for member in seen.directory.members if seen.directory else ():
+        views = [one for status in seen.statuses.values() for one in status.members if one.node_id == member.member_id]
+        absent = "Lagging" if any(view.connected for view in views) else "Away"
+        if member.member_id in seen.membership.elsewhere:
+            yield MemberState(
+                node_id=member.member_id,
+                party=party_of(member),
+                weight=member.weight,
+                address=address_of(member),
+                phase=phases.get(member.member_id, absent),
+                height=max((view.height for view in views), default=0),
+            )
+
+
+def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, startup: Startup | None) -> tuple[str, str]:
+    process = fleet.process(node.node_id)
+    if seen.is_suspended(node):
+        return "Stopped" if seen.topology.world.spec.hibernated else "Suspended", ""
+    if process is None or has_left(node, seen):
+        return "Stopped", ""
+    if startup is not None:
+        if startup.is_stalled:
+            return "Failed", f"{startup.description}; see {fleet.log_file(node.node_id)}"
+        return "Starting", startup.description
+    if node.name not in seen.statuses:
+        why = process.trouble or ("" if process.is_young else "does not answer")
+        return ("Failed", f"{why}; see {fleet.log_file(node.node_id)}") if why else ("Starting", "")
+    if node.leaving:
+        return "Draining", ""
+    if node.votes:
+        return _validator_phase(node, seen, report)
+    return ("Serving", "") if report.in_sync else ("Syncing", report.sync_reason)
+
+
+def _validator_phase(node: NodePlan, seen: Pass, report: NodeStatus) -> tuple[str, str]:
+    if not seen.is_member(node):
+        return "Syncing", "votes when it is admitted" if seen.topology.party else "joins when it has caught up"
+    if report.voting and report.in_sync:
+        return "Voting", ""
+    if node.node_id in seen.available:
+        return "Waiting", "too few validators are connected"
+    if report.sync_state == SYNCING:
+        return "Syncing", report.sync_reason
+    return "Lagging", report.sync_reason or "; ".join(report.key_problems) or "it has no key that counts"
+
+
+def _key(name: str, rotation: Rotation, seen: Pass) -> MembershipKeyState:
+    key = seen.topology.key(name)
+    active = next((item.key_id for item, state in rotation.keys if state.value == "Active"), "")
+    return MembershipKeyState(
+        name=name,
+        purpose=key.spec.purpose,
+        validator=key.spec.validator,
+        active_key_id=active,
+        generations=tuple(
+            {"key_id": item.key_id, "generation": item.generation, "state": state.value}
+            for item, state in rotation.keys
+        ),
+        waits_for=_wait_text(rotation.step) if isinstance(rotation.step, Wait) else "",
+    )
+
+
+def _revocations(seen: Pass) -> Iterator[RevocationState]:
+    ids = {node.name: node.node_id for node in seen.topology.nodes}
+    for key_id, statement in seen.membership.statements.items():
+        pending = tuple(ids.get(name, name) for name in seen.unconfirmed(key_id))
+        confirmed = len(seen.listeners) - len(pending)
+        yield RevocationState(key_id, statement.reason, applied_by=confirmed, pending_nodes=pending)
+
+
+def _waits(seen: Pass) -> Iterator[str]:
+    """Yields what single keys and disks wait for; without numbers, which change all the time."""
+    for name, rotation in seen.membership.plan.rotations.items() if seen.membership.plan else ():
+        if isinstance(rotation.step, Wait) and rotation.step.reason not in ("NotAMember", "AnotherChangePending"):
+            yield f"rotation of {name}: {_wait_text(rotation.step)}"
+    for name, status in seen.statuses.items():
+        if status.storage_missing:
+            yield f"{name} fetches blocks or blobs that its disk lacks"
+
+
+def _not_backed_up(storage: StorageSummary) -> Iterator[str]:
+    """Yields what is wrong with the bucket, which keeps no change of the world from being done."""
+    if storage.bucket_problem:
+        yield f"{reasons.NOT_BACKED_UP}: {storage.bucket_problem}"
+
+
+def _wait_text(wait: Wait) -> str:
+    return wait.message(until="" if wait.until_ms is None else moment_text(wait.until_ms))
+
+
+def _is_settled(seen: Pass, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:
+    """True when nothing is to be done or waited for but time."""
+    if seen.topology.world.spec.paused or seen.topology.world.spec.hibernated:
+        return all(node.phase in _AT_REST for node in nodes)
+    plan, pending = seen.membership.plan, seen.membership.pending
+    if plan is None or seen.acted or pending is not None or not isinstance(plan.members, Done):
+        return False
+    if any(revocation.pending_nodes for revocation in revocations):
+        return False
+    rested = all(is_at_rest(rotation.step) for rotation in plan.rotations.values())
+    return rested and all(node.phase in _AT_REST for node in nodes)

@@ -1,0 +1,69 @@
+"""Status reports of the nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+
+import aiohttp
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.startup import Startup
+from agentworld_client.status import NodeStatus
+from agentworld_core.errors import AgentWorldError
+from agentworld_core.planning.node_config import NodeConfig
+from agentworld_node.supervisor.processes import LOOPBACK
+
+REQUEST_SECONDS = 3.0
+
+
+class StatusPoller:
+    """Asks all nodes at once; ``reports`` keeps the last status of each, also of one that does not answer now."""
+
+    def __init__(self) -> None:
+        self.reports: dict[str, NodeStatus] = {}
+        self.answered: frozenset[str] = frozenset()
+        self.startups: dict[str, Startup] = {}
+        """The progress of the nodes that are still loading their data directories, and so have no status."""
+        self._ports: dict[str, int] = {}
+        self._session: aiohttp.ClientSession | None = None
+
+    async def poll(self, configs: Iterable[NodeConfig]) -> None:
+        """Brings ``reports`` up to date; nodes that are no longer among the configurations are forgotten."""
+        self._ports = {config.node_id: config.http_port for config in configs}
+        answers = await asyncio.gather(*map(self._ask, self._ports))
+        by_node = dict(zip(self._ports, answers, strict=True))
+        self.startups = {node_id: answer for node_id, answer in by_node.items() if isinstance(answer, Startup)}
+        self.take({node_id: None if isinstance(answer, Startup) else answer for node_id, answer in by_node.items()})
+
+    def take(self, answers: Mapping[str, NodeStatus | None]) -> None:
+        """Notes what each node has answered, None for no answer."""
+        self.answered = frozenset(node_id for node_id, answer in answers.items() if answer is not None)
+        self.reports = {
+            node_id: answer or self.reports.get(node_id) or NodeStatus(node_id=node_id)
+            for node_id, answer in answers.items()
+        }
+
+    def reachable(self) -> list[NodeStatus]:
+        """Returns the status of each node that answered this time, those with the highest head first."""
+        found = [self.reports[node_id] for node_id in self.answered]
+        return sorted(found, key=lambda status: (-status.head.height, status.node_id))
+
+    def client(self, node_id: str) -> GatewayClient:
+        """Returns the client of a node that has been observed."""
+        if self._session is None:
+            self._session = aiohttp.ClientSession()  # which wants an event loop
+        url = f"http://{LOOPBACK}:{self._ports[node_id]}"
+        return GatewayClient(url, patience=0.0, request_timeout=REQUEST_SECONDS, session=self._session)
+
+    async def close(self) -> None:
+        """Closes all connections."""
+        if self._session is not None:
+            await self._session.close()
+
+    async def _ask(self, node_id: str) -> NodeStatus | Startup | None:
+        try:
+            status = NodeStatus.from_json(await self.client(node_id).status())
+        except AgentWorldError as error:
+            return Startup.from_error(error)
+        return status if status.node_id == node_id else None  # another one may have taken the port

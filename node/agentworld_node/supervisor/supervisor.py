@@ -1,0 +1,517 @@
+"""Supervisor of one world on one machine: one lock, one loop, one control endpoint."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import hmac
+import logging
+import os
+import secrets
+import shlex
+import time
+from collections.abc import Callable, Sequence
+from importlib import metadata
+from pathlib import Path
+
+from aiohttp import web
+
+from agentworld_client.governance import doubtful_kinds
+from agentworld_client.util.clock import unix_ms
+from agentworld_client.util.extras import libp2p_notice
+from agentworld_client.util.os_errors import SystemRefused, explained
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import dated, true
+from agentworld_control.health import about_manifests, mark_unobserved, no_such_key
+from agentworld_core.errors import InvalidField, Unauthorized
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.resources import MembershipKey, World
+from agentworld_core.membership.directory import is_shared
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import address_warnings, addresses_of
+from agentworld_core.messages import Directory, Genesis, GenesisModule, Member, manifest_of, split_modules
+from agentworld_core.planning.genesis import check_shared
+from agentworld_core.planning.membership import plan_revocations
+from agentworld_core.planning.topology import Topology
+from agentworld_node.api.limits import server_log
+from agentworld_node.api.requests import Handler, errors_as_json, json_of
+from agentworld_node.supervisor.desired import Applied, DesiredState, Outcome, declare, unsupported_fields
+from agentworld_node.supervisor.fleet import Fleet
+from agentworld_node.supervisor.lockfile import (
+    Lock,
+    SupervisorRecord,
+    orphans,
+    remove_record,
+    running_copies,
+    write_record,
+)
+from agentworld_node.supervisor.manifests import ConfigMap, Given, RefusedManifests, first_modules, parse_documents
+from agentworld_node.supervisor.processes import LOOPBACK, bound_log, end_supervisors, is_free
+from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.share_links import Invitations, Wish
+from agentworld_node.supervisor.shared_genesis import pinned_genesis
+from agentworld_node.supervisor.status import UNSIGNED_PHASE, WorldState
+from agentworld_node.supervisor.status_builder import summarize, with_findings
+from agentworld_node.supervisor.status_poller import StatusPoller
+from agentworld_node.supervisor.time_control import TimeKeeper
+from agentworld_node.supervisor.world_dir import WorldFolder, last_port
+from agentworld_node.util.yaml_documents import MAX_VALUES
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 1.0
+BUSY_PASS_SECONDS = 0.25
+COPIES_SECONDS = 30.0
+MAX_BODY_BYTES = 16 * 1024 * 1024
+OUT = "supervisor.out"
+"""Where a supervisor in the background prints to."""
+
+
+class Supervisor:
+    """Supervises one world; ``run`` returns after ``stop``, when everything it started has ended.
+
+    ``port`` is that of the clients; None takes the one they had before, or that of the World's gateway service.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        port: int | None = None,
+        on_state: Callable[[WorldState], None] = lambda _state: None,
+    ):
+        self._home = WorldFolder(folder)
+        self._lock = Lock(self._home.folder)
+        self._port = port
+        self.time = TimeKeeper(self._home.folder)
+        self._on_state = on_state
+        self._stopping = asyncio.Event()
+        self._wake = asyncio.Event()
+        self._poller = StatusPoller()
+        self._declared = DesiredState(())
+        self._directory: Directory | None = None
+        self._unknown_key_ids: tuple[str, ...] = ()
+        self._copied: list[str] = []
+        self._next_look = 0.0
+        self.state = WorldState(world="", world_id="", genesis_hash="", gateway="", data=str(self._home.folder))
+        self._invitations = Invitations(self._home.folder, lambda: self.state.gateway)
+        self._sharing = asyncio.Lock()
+
+    async def share(self, wish: Wish) -> None:
+        """Opens or closes the door for guests; the state has their links."""
+        async with self._sharing:
+            try:
+                await self._invitations.follow(wish)
+            finally:
+                self.state = dataclasses.replace(self.state, shared=self._invitations.links)
+
+    def stop(self) -> None:
+        """Begins a clean stop; calling it again changes nothing."""
+        self._stopping.set()
+        self._wake.set()
+
+    async def run(
+        self,
+        given: Sequence[Given],
+        *,
+        config_maps: Sequence[ConfigMap] = (),
+        ready: Callable[[Applied], None] = lambda _applied: None,
+        share: Wish | None = None,
+    ) -> None:
+        """Applies the manifests and runs the world; raises a typed error, before anything runs, when it may not.
+
+        ``config_maps`` are those in which the World may have modules to begin with. ``ready`` is called once when the
+        world has its genesis and its processes are about to start.
+        """
+        # Of a world whose folder was deleted under it: its ports are free again when it has ended.
+        await end_supervisors(orphans(self._home.folder))
+        self._home.prepare()
+        self._lock.acquire()
+        control = ControlServer(self)
+        try:
+            # The record of a supervisor that was killed names an address where nothing answers.
+            remove_record(self._home.folder)
+            self._declared, outcomes = self._merge(given)
+            modules = self._first_modules(self._declared, config_maps)
+            fleet = self._new_fleet(self._declared)
+            for node_id in await fleet.end_leftovers():
+                log.warning("ended node %s, which an earlier supervisor had left behind", node_id)
+            fleet.check_entry_port()
+            self._home.save_manifests(self._declared.manifests())
+            await self._take_genesis(self._declared.topology())
+            driver = WorldDriver(self._home, fleet, self._poller, self._declared)
+            genesis = driver.found(modules)
+            if isinstance(genesis, Draft):
+                signed = await self._until_signed(driver, fleet, modules, control)
+                if signed is None:
+                    return
+                genesis = signed
+            self.state = dataclasses.replace(
+                self.state,
+                world=self._declared.world.name,
+                world_id=genesis.world_id,
+                genesis_hash=genesis_hash(genesis),
+                gateway=fleet.gateway_url,
+            )
+            if share is not None:
+                await self.share(share)
+            ready(Applied(outcomes, self._notices(self._declared, given)))
+            await self._run_world(driver, fleet, control)
+        finally:
+            await control.stop()
+            await self._invitations.close()
+            self._lock.release()
+
+    async def _until_signed(
+        self, driver: WorldDriver, fleet: Fleet, modules: Sequence[GenesisModule], control: ControlServer
+    ) -> Genesis | None:
+        """Returns the genesis once enough people have signed it, None when asked to stop before."""
+        before = dataclasses.replace(self.state, world=self._declared.world.name, gateway=fleet.gateway_url)
+        self.state = before
+        self._on_state(before)
+        url = await control.start()
+        while not self._stopping.is_set():
+            self._wake.clear()
+            driver.declared = self._declared
+            genesis = driver.found(modules)
+            if isinstance(genesis, Genesis):
+                self.state = before
+                return genesis
+            state = with_findings(self.state, driver.unsigned(genesis))
+            self.state = dataclasses.replace(state, phase=UNSIGNED_PHASE)
+            self._on_state(self.state)
+            self._say_where(control, url)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(PASS_SECONDS):
+                    await self._wake.wait()
+        remove_record(self._home.folder)
+        return None
+
+    def preview(self, given: Sequence[Given], *, config_maps: Sequence[ConfigMap] = ()) -> Applied:
+        """Returns what ``run`` would begin with, or raises what it would raise; writes nothing and starts nothing."""
+        declared, outcomes = self._merge(given)
+        self._first_modules(declared, config_maps)
+        self._new_fleet(declared).check_entry_port()
+        return Applied(outcomes, self._notices(declared, given))
+
+    def apply(self, given: Sequence[Given], *, dry_run: bool = False) -> Applied:
+        """Merges manifests into those that run; RefusedManifests changes nothing."""
+        declared, outcomes = self._merge(given)
+        applied = Applied(outcomes, self._notices(declared, given))
+        if not dry_run:
+            self._home.save_manifests(declared.manifests())
+            self._declared = declared
+            self.state = dataclasses.replace(self.state, settled=False)
+            self._wake.set()
+        return applied
+
+    def _merge(self, given: Sequence[Given]) -> tuple[DesiredState, tuple[Outcome, ...]]:
+        """Returns the manifests that run, or ran last, with these merged in, and what became of each of these."""
+        genesis = self._home.genesis()
+        before = self._declared if self._declared.items else self._stored(given)
+        has_world = any(isinstance(item.resource, World) for item in given)
+        if genesis is None and has_world and before is not None and before.world.spec.join is not None:
+            before = None  # that of a card, which names no world yet
+        signing: dict[str, str] = {}
+        directory = self._directory
+        if genesis is not None:
+            existing = [config.node_id for config in self._home.node_configs() if "validator" in config.roles]
+            if before is not None:
+                topology = before.topology(existing)
+                signing = {node.name: node.key for node in topology.nodes if node.node_id in existing}
+                directory = directory or _expected(genesis.directory, topology)
+            else:
+                # The manifests are lost: those that are given must not take validators or their keys out unseen.
+                signing = {name: key for name in existing if (key := self._home.signs_with(name)) is not None}
+                members = [Member(member_id=name, peer_id="", keys=(), weight=1, roles=()) for name in existing]
+                directory = dataclasses.replace(genesis.directory, members=tuple(members))
+        declared, outcomes = declare(
+            before,
+            given,
+            settled=genesis is not None,
+            signing_keys=signing,
+            directory=directory,
+            unknown_key_ids=self._unknown_key_ids,
+        )
+        if genesis is None and declared.world.spec.restore is not None:
+            remedy = "run `agentworld restore` with the bucket and these manifests, and then `agentworld up`"
+            raise InvalidField("counts on Kubernetes; here a command does it", field="spec.restore", remedy=remedy)
+        if genesis is not None and is_shared(genesis.directory) and declared.world.spec.join is None:
+            remedy = f"give it with genesisHash: {genesis_hash(genesis)}"
+            raise InvalidField(
+                "is required: this folder is a party of a shared world", field="spec.join", remedy=remedy
+            )
+        if genesis is not None and declared.world.spec.world_id != genesis.world_id:
+            raise InvalidField(
+                f"holds the world {genesis.world_id}, and the manifests are of another",
+                field="--data",
+                value=self._home.folder,
+                remedy=f"give those of {genesis.world_id} with -f, or name another folder",
+            )
+        return declared, tuple(outcomes)
+
+    def _stored(self, given: Sequence[Given]) -> DesiredState | None:
+        """Returns what was applied last; None without it, or when it cannot be used and the World is given again."""
+        path = self._home.folder / "world.json"
+        try:
+            stored = self._home.manifests()
+            return DesiredState(parse_documents((str(path), item) for item in stored).given) if stored else None
+        except (InvalidField, RefusedManifests) as error:
+            if not any(isinstance(item.resource, World) for item in given):
+                raise
+            log.warning("%s; the manifests that were given take its place", error)
+            return None
+
+    def _first_modules(self, declared: DesiredState, config_maps: Sequence[ConfigMap]) -> tuple[GenesisModule, ...]:
+        """Returns the modules and the state that a new world is to begin with; RefusedManifests says why not."""
+        world = next(item for item in declared.items if isinstance(item.resource, World))
+        return first_modules(world, config_maps) if self._home.genesis() is None else ()
+
+    async def _take_genesis(self, topology: Topology) -> None:
+        """Gives a party the genesis that its manifest names; raises a typed error where the folder has another."""
+        spec, stored = topology.world.spec, self._home.genesis()
+        if spec.join is not None:
+            self._home.make_first_keys(topology)
+            genesis = stored or await pinned_genesis(self._home, topology)
+            check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
+            if stored is None:
+                self._home.save_genesis(genesis)
+
+    def _notices(self, declared: DesiredState, given: Sequence[Given]) -> tuple[str, ...]:
+        genesis = self._home.genesis()
+        lines = [line for item in given for line in unsupported_fields(item.resource)]
+        if any(isinstance(item.resource, World) for item in given):
+            lines += [f"{item.reason}: {item.message}" for item in about_manifests(declared.topology(), genesis)]
+            lines += self._warn_of_addresses(declared.topology())
+            modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
+            lines += [f"module {item['path']}: {item['message']}" for item in doubtful_kinds(modules)]
+        if genesis and declared.world.spec.network.speaks_libp2p(genesis.parameters.rules) and (how := libp2p_notice()):
+            says = "nodes of earlier releases and programs on libp2p cannot reach this world"
+            lines.append(f"{says}. If it has none, set spec.network.libp2p to false. Else: {how}")
+        keys = [item.resource for item in given if isinstance(item.resource, MembershipKey)]
+        if keys and self._directory is not None:
+            made = [item.key_id for key in declared.topology().keys for item in self._home.ring(key.name).generations]
+            unknown = plan_revocations(keys, self._directory, self._home.signed().revocations, made=made).unknown
+            lines += [f"{reasons.UNKNOWN_KEY}: {no_such_key(unknown)}"] if unknown else []
+        return tuple(lines)
+
+    def _warn_of_addresses(self, topology: Topology) -> list[str]:
+        """Return a warning for each address in ``spec.join.addresses`` that the other parties cannot dial."""
+        own = {node.node_id: node.address for node in topology.members if node.address}
+        listed = {} if self._directory is None else addresses_of(self._directory)
+        warnings = address_warnings(listed | own)
+        return [warnings[node_id] for node_id in own if node_id in warnings]
+
+    def _new_fleet(self, declared: DesiredState) -> Fleet:
+        port, last = self._port, last_port(self._home.folder, declared.world.name)
+        if port is None:
+            port = last or declared.world.spec.gateway.service.port
+        elif port == 0 and last is not None and is_free(last):
+            port = last
+        return Fleet(self._home, entry_port=port)
+
+    async def _run_world(self, driver: WorldDriver, fleet: Fleet, control: ControlServer) -> None:
+        try:
+            url = await control.start()
+            with contextlib.suppress(OSError):  # of a full disk the pass tells
+                if self._declared.world.spec.join is None:  # nodes with a hold believe each other's clocks
+                    self.time.begin(url)
+            while not self._stopping.is_set():
+                self._wake.clear()
+                await self._check_folder(fleet)
+                busy = await self._pass(driver, fleet)
+                self._on_state(self.state)
+                with contextlib.suppress(OSError):  # of a full disk the pass tells
+                    self._say_where(control, url)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(BUSY_PASS_SECONDS if busy else PASS_SECONDS):
+                        await self._wake.wait()
+        finally:
+            self.state = dataclasses.replace(self.state, phase="Stopping", settled=False)
+            self._on_state(self.state)
+            with contextlib.suppress(OSError):  # a full disk
+                driver.note_reached()
+            await fleet.stop()
+            if self._lock.is_held():
+                remove_record(self._home.folder)
+                self.time.end()
+            await self._poller.close()
+
+    async def _check_folder(self, fleet: Fleet) -> None:
+        """Raises FolderGone when the folder of the world has been deleted, moved or replaced."""
+        if not self._lock.is_held() or not self._home.is_whole(config.node_id for config in fleet.configs):
+            # The deletion may still be going on: until it is over, nothing is made again.
+            await asyncio.sleep(PASS_SECONDS)
+            self._lock.check(self._home.genesis_file)
+            with contextlib.suppress(SystemRefused):  # of a full disk the pass tells
+                self._home.save_manifests(self._declared.manifests())
+
+    async def _pass(self, driver: WorldDriver, fleet: Fleet) -> bool:
+        """Takes the world one step further; True while there is more to do. Nothing that goes wrong ends the world."""
+        driver.declared = self._declared
+        try:
+            await fleet.bound_logs()
+            bound_log(self._home.folder / OUT)
+            seen = await driver.run_once()
+            copies = tuple((reasons.WORLD_COPIED, says) for says in await self._copies())
+            seen = dataclasses.replace(seen, faults=(*seen.faults, *copies))
+        except Exception as error:
+            said = explained(error, "looking after the world", path=self._home.folder)
+            fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot go on: {said}")
+            problems = (f"{fault.reason}: {fault.message}",)
+            if problems != self.state.problems:
+                log.exception("this pass failed")
+            before = {row["type"]: row for row in self.state.conditions}
+            changed = dated([fault, *mark_unobserved(before, fault.reason)], before, now_ms=unix_ms())
+            conditions = tuple((before | {row["type"]: row for row in changed}).values())
+            self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
+            return False
+        self._directory = seen.membership.directory or self._directory
+        self._unknown_key_ids = seen.membership.revocations.unknown
+        self.state = summarize(seen, fleet, self._poller, base=self.state)
+        if driver.declared is not self._declared:
+            # Manifests came during the pass, which does not know them.
+            self.state = dataclasses.replace(self.state, settled=False)
+        return seen.acted or not self.state.settled
+
+    async def _copies(self) -> list[str]:
+        """Returns a sentence for each copy of this world that runs beside it; looks for them now and then."""
+        now = time.monotonic()
+        if now >= self._next_look:
+            self._next_look = now + COPIES_SECONDS
+            # Other parties have the same genesis, and other keys.
+            topology, witness = self._declared.topology(), self._home.genesis_file.name
+            witness = f"keys/identities/{topology.members[0].node_id}.copy" if topology.party else witness
+            found = await asyncio.to_thread(running_copies, self._home.folder, witness)
+            self._copied = [
+                f"a copy of this world runs in {folder} (process {pid}): both sign with the same keys and go different "
+                f"ways; stop one with `agentworld down --data {shlex.quote(str(folder))}`"
+                for pid, folder in found
+            ]
+        return self._copied
+
+    def _say_where(self, control: ControlServer, url: str) -> None:
+        record = SupervisorRecord(
+            pid=os.getpid(),
+            url=url,
+            token=control.token,
+            world=self.state.world,
+            gateway=self.state.gateway,
+            version=metadata.version("agent-world"),
+        )
+        write_record(self._home.folder, record)
+
+
+def _expected(directory: Directory, topology: Topology) -> Directory:
+    """Returns a directory with the members that a world should have which does not run yet."""
+    members = [
+        Member(member_id=node.node_id, peer_id="", keys=(), weight=node.weight, roles=node.roles)
+        for node in topology.members
+    ]
+    fault_model = topology.world.spec.consensus.fault_model
+    return dataclasses.replace(directory, members=tuple(members), fault_model=fault_model)
+
+
+class ControlServer:
+    """Control endpoint of one supervisor: answers ``apply``, ``world``, ``time``, ``share`` and ``stop``."""
+
+    def __init__(self, supervisor: Supervisor):
+        self.token = secrets.token_urlsafe(32)
+        self._supervisor = supervisor
+        self._runner: web.AppRunner | None = None
+
+    async def start(self) -> str:
+        """Listens on a free port of the loopback address, unless it does already, and returns the URL."""
+        if self._runner is not None:
+            return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
+        app = web.Application(middlewares=[errors_as_json, self._guard], client_max_size=MAX_BODY_BYTES)
+        app.add_routes(
+            [
+                web.get("/v1/world", self._world),
+                web.post("/v1/apply", self._apply),
+                web.post("/v1/time", self._time),
+                web.post("/v1/share", self._share),
+                web.post("/v1/stop", self._stop),
+            ]
+        )
+        app.on_response_prepare.append(self._let_page_read)
+        self._runner = web.AppRunner(app, access_log=None, logger=server_log(), shutdown_timeout=2)
+        await self._runner.setup()
+        await web.TCPSite(self._runner, LOOPBACK, 0).start()
+        return f"http://{LOOPBACK}:{self._runner.addresses[0][1]}"
+
+    async def stop(self) -> None:
+        """Closes the endpoint."""
+        if self._runner is not None:
+            await self._runner.cleanup()
+
+    @web.middleware
+    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        given = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        has_token = hmac.compare_digest(given.encode(errors="surrogateescape"), self.token.encode())
+        if not has_token and not self._is_of_page(request):
+            raise Unauthorized("the token is missing or wrong", remedy="use the one in supervisor.json")
+        return await handler(request)
+
+    def _is_of_page(self, request: web.Request) -> bool:
+        """True when the world's own page wants to hold time, in a browser of this machine.
+
+        No other site can make a browser name this origin. And who comes to the gateway from elsewhere, by a shared link
+        or a proxy, does not come to this port.
+        """
+        if request.path != "/v1/time":
+            return False
+        gateway = self._supervisor.state.gateway.removesuffix(":80")
+        return bool(gateway) and request.headers.get("Origin") in (gateway, gateway.replace(LOOPBACK, "localhost"))
+
+    async def _let_page_read(self, request: web.Request, response: web.StreamResponse) -> None:
+        if self._is_of_page(request):
+            response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
+
+    async def _time(self, request: web.Request) -> web.Response:
+        wish = json_of(await request.read())
+        if wish and self._supervisor.state.party:
+            raise InvalidField(
+                "no party holds the time of a shared world", remedy="`agentworld fork` makes one of your own"
+            )
+        return web.json_response(await self._supervisor.time.change(wish, self._supervisor.state.gateway))
+
+    async def _world(self, _request: web.Request) -> web.Response:
+        return web.json_response(dataclasses.asdict(self._supervisor.state))
+
+    async def _apply(self, request: web.Request) -> web.Response:
+        documents, dry_run = _read_request(json_of(await request.read(), most=MAX_VALUES))
+        reading = parse_documents(documents)
+        applied = self._supervisor.apply(reading.given, dry_run=dry_run)
+        return web.json_response(dataclasses.asdict(applied) | {"notices": [*reading.notices, *applied.notices]})
+
+    async def _share(self, request: web.Request) -> web.Response:
+        body, kinds = json_of(await request.read()), {name: type(item) for name, item in vars(Wish()).items()}
+        if not isinstance(body, dict) or any(type(item) is not kinds.get(name) for name, item in body.items()):
+            raise InvalidField("must have the texts at and public, and the flags renew and off", field="body")
+        await self._supervisor.share(Wish(**body))
+        return web.json_response(self._supervisor.state.shared)
+
+    async def _stop(self, _request: web.Request) -> web.Response:
+        log.info("asked to stop")
+        self._supervisor.stop()
+        return web.json_response({"status": "stopping"}, status=202)
+
+
+def _read_request(body: object) -> tuple[list[tuple[str, object]], bool]:
+    """Returns the documents with their sources, and whether they are only to be tried."""
+    if not isinstance(body, dict):
+        raise InvalidField("must be an object", field="body", value=body)
+    for name in body:
+        if name not in ("documents", "dry_run"):
+            raise InvalidField("is not a field", field=name, remedy="use documents and dry_run")
+    documents, dry_run = body.get("documents"), body.get("dry_run", False)
+    if not isinstance(documents, list):
+        raise InvalidField("must be a list", field="documents", value=documents)
+    if not isinstance(dry_run, bool):
+        raise InvalidField("must be true or false", field="dry_run", value=dry_run)
+    for index, item in enumerate(documents):
+        if not isinstance(item, dict) or set(item) != {"source", "manifest"} or not isinstance(item["source"], str):
+            raise InvalidField("must be an object of source and manifest", field=f"documents[{index}]", value=item)
+    return [(item["source"], item["manifest"]) for item in documents], dry_run

@@ -1,0 +1,80 @@
+"""Return of a node whose blocks begin behind block 1, and which has lost every snapshot.
+
+Before it starts, peers give it what is missing of a snapshot of one of its blocks, or a newer one to begin again at.
+Blocks, votes and keys stay where they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+
+from agentworld_client.keys import load
+from agentworld_core.planning.node_config import NodeConfig
+from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_node.backup.reader import BucketReader
+from agentworld_node.config_files import read_genesis, read_peers, settings_of
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.network.interface import Network
+from agentworld_node.network.tls import NetworkConfig, TlsNetwork
+from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, HistoryMissing
+from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.peer_requests import PeerAsker
+from agentworld_node.sync.state_sync import SnapshotStart
+
+log = logging.getLogger(__name__)
+
+PATIENCE_SECONDS = 60.0
+ASK_AGAIN_SECONDS = 1.0
+
+
+async def regain_snapshot(
+    config: NodeConfig,
+    lost: HistoryMissing,
+    *,
+    sandbox: Sandbox | None = None,
+    network: Network | None = None,
+    patience_seconds: float = PATIENCE_SECONDS,
+) -> None:
+    """Returns once the data folder has a snapshot from which the ledger can go on; raises ``lost`` when no peer helps.
+
+    ``network`` has not been started, and is stopped in the end.
+    """
+    log.warning("%s. Peers are asked for one", lost.message)
+    # Without a state it still knows its blocks, and so what to ask for.
+    genesis = read_genesis(Path(config.genesis_file))
+    settings = settings_of(config)
+    settings.reload()
+    speaks_libp2p = settings.content.network.speaks_libp2p(genesis.parameters.rules)
+    network = network or TlsNetwork(
+        NetworkConfig(seed=load(Path(config.identity_file)).seed), libp2p=lambda: speaks_libp2p
+    )
+    try:
+        ledger = Ledger.open(Path(config.data_folder), genesis, sandbox=sandbox, executes=False)
+    except (BlobNotFound, BlobCorrupt) as error:  # of a directory
+        raise lost from error
+    try:
+        ledger.retention.keeps_history = "storage" in config.roles
+        # A node that has pruned cannot replay from block 1 instead, and it may have no peers.
+        bucket = BucketReader(ledger=ledger, settings=settings)
+        content = Content(
+            world_id=config.world_id, asker=PeerAsker(network), read=ledger.each_blob, read_bucket=bucket.read
+        )
+        snapshots = SnapshotStart(ledger=ledger, content=content, sandbox=sandbox)
+        await network.start()
+        if config.peers_file:
+            network.set_peers(read_peers(Path(config.peers_file), own=network.peer_id))
+        clock = asyncio.get_running_loop().time
+        until = clock() + patience_seconds
+        while not (await snapshots.refill() or await snapshots.begin()):
+            if clock() >= until:
+                if ledger.retention.keeps_history:
+                    also = "without the role storage it also takes a newer one, behind a gap in its history"
+                    lost.remedy = f"{lost.remedy}; {also}"
+                raise lost
+            await asyncio.sleep(ASK_AGAIN_SECONDS)
+    finally:
+        await network.stop()
+        await ledger.settle()
+        ledger.close()
