@@ -23,7 +23,7 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import decode_text
 from agentworld_operator.kube import KubernetesApi
-from agentworld_operator.reconcile.home import keys_in
+from agentworld_operator.reconcile.backend import keys_in
 from agentworld_operator.resources.objects import data_of
 
 log = logging.getLogger(__name__)

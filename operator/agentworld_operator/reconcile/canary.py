@@ -8,7 +8,7 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan import canary
 from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of
 from agentworld_operator.plan.pods import validator_pod
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import COMPONENT_LABEL, TEMPLATE_HASH, Object, annotation, is_deleting, label
 
 _BEGUN = "is replaced once a pod with the change has started beside its volume"

@@ -13,7 +13,7 @@ from agentworld_control.conditions import FALSE, TRUE
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import MANAGER, Object, digest_of, name_of, uid_of
 
 log = logging.getLogger(__name__)

@@ -32,8 +32,8 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.genesis_modules import check_size
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files
-from agentworld_operator.reconcile.joining import check_party, end_search, find_genesis
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.shared_genesis import check_party, end_search, find_genesis
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, files_of, name_of
 

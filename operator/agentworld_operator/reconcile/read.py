@@ -23,7 +23,7 @@ from agentworld_operator.kube import CHILDREN, KubernetesApi
 from agentworld_operator.plan.pod_state import PodFacts
 from agentworld_operator.plan.sinks import HIDDEN, Reference
 from agentworld_operator.reconcile.context import Context, Snapshot
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import Object, by_name, key_folder_secret, name_of
 
 

@@ -26,7 +26,7 @@ from agentworld_core.signing import sign
 from agentworld_operator.errors import Conflict
 from agentworld_operator.plan.alert_status import known_record
 from agentworld_operator.reconcile.events import tell
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MANAGER, Object
 

@@ -35,8 +35,8 @@ from agentworld_operator.reconcile.events import (
     validator_events,
     world_events,
 )
-from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.reconcile.read import members_of
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
 

@@ -22,7 +22,7 @@ from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_operator.plan.facts import WorldFacts, writer_of
 from agentworld_operator.reconcile.events import NORMAL, WARNING, tell
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.pod_state import claim_of, stranded_since_ms
 from agentworld_operator.plan.pods import volume_claim
 from agentworld_operator.plan.volumes import Growth, describe_pending_resize, plan_growth
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import (
     CHOSEN_CLASS,
     GIVEN,

@@ -28,22 +28,22 @@ from agentworld_operator.plan.services import peer_address, pending_load_balance
 from agentworld_operator.plan.sinks import Reference, plan_sinks, references
 from agentworld_operator.plan.volumes import with_ways_out
 from agentworld_operator.reconcile import read
+from agentworld_operator.reconcile.adoption import Succession, succeed
 from agentworld_operator.reconcile.apply import Applier
+from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import saved_height
-from agentworld_operator.reconcile.cluster import ensure_implied, make_cluster
+from agentworld_operator.reconcile.cleanup import delete_given_up, release_orphans, with_force_of_deleted
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import tell
 from agentworld_operator.reconcile.genesis import GenesisResult, ensure_genesis
-from agentworld_operator.reconcile.home import key_id_in
-from agentworld_operator.reconcile.leaving import delete_given_up, release_orphans, with_force_of_deleted
-from agentworld_operator.reconcile.one_pass import Pass, has_begun
 from agentworld_operator.reconcile.redelivery import redeliver
 from agentworld_operator.reconcile.report import report, report_invalid, trouble_of
-from agentworld_operator.reconcile.restoring import take_restored
-from agentworld_operator.reconcile.roll import roll
-from agentworld_operator.reconcile.succession import Succession, succeed
+from agentworld_operator.reconcile.restore import take_restored
+from agentworld_operator.reconcile.rollout import roll
+from agentworld_operator.reconcile.scope import Pass, has_begun
 from agentworld_operator.reconcile.transfer import Transfer, drive_transfer
 from agentworld_operator.reconcile.volumes import place_of
+from agentworld_operator.reconcile.workloads import ensure_implied, make_cluster
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, is_deleting, metadata_of, name_of
 from agentworld_operator.resources.status import milliseconds_of

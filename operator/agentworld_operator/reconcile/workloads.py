@@ -19,12 +19,12 @@ from agentworld_operator.plan.facts import WorldFacts, implied_manifest
 from agentworld_operator.plan.pod_state import claim_of, peer_port, pod_facts
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.sinks import Sinks
+from agentworld_operator.reconcile.backend import folder_revision
+from agentworld_operator.reconcile.cleanup import end_requests, orphans, release, remove_departed
 from agentworld_operator.reconcile.events import WARNING, tell
-from agentworld_operator.reconcile.home import folder_revision
-from agentworld_operator.reconcile.leaving import end_requests, orphans, release, remove_departed
-from agentworld_operator.reconcile.one_pass import Pass
-from agentworld_operator.reconcile.roll import next_deployment
-from agentworld_operator.reconcile.sealed_keys import sealed_keys
+from agentworld_operator.reconcile.key_backup import sealed_keys
+from agentworld_operator.reconcile.rollout import next_deployment
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.reconcile.volumes import ensure_volume
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (

@@ -12,7 +12,7 @@ from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings, SealedKeys
 from agentworld_core.planning.topology import IMPLIED_LABEL
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import label
 

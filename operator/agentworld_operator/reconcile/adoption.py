@@ -24,8 +24,8 @@ from agentworld_core.messages import Directory, Genesis
 from agentworld_core.planning.topology import VALIDATOR_LABEL
 from agentworld_operator.plan.files import DIRECTORY_FILE, read_genesis
 from agentworld_operator.reconcile.apply import Applier
-from agentworld_operator.reconcile.home import key_id_in
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.backend import key_id_in
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.objects import (
     WORLD_UID,

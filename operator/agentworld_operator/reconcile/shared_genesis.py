@@ -13,7 +13,7 @@ from agentworld_operator.plan import services
 from agentworld_operator.plan.files import GENESIS_FILE
 from agentworld_operator.plan.pod_state import pod_facts
 from agentworld_operator.plan.pods import genesis_pod
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import TEMPLATE_HASH, annotation, name_of
 

@@ -15,7 +15,7 @@ from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_state import IN_PLACE, claim_of, is_rolling, is_seen, pod_facts, replaces_in_place
 from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of, template_hash
 from agentworld_operator.reconcile.canary import canary_trouble, remove_canaries, try_canary
-from agentworld_operator.reconcile.one_pass import Pass
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     COMPONENT_LABEL,

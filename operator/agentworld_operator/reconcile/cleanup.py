@@ -15,11 +15,11 @@ from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, To
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.keys import KEY_LABEL
+from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import tell
-from agentworld_operator.reconcile.home import key_id_in
-from agentworld_operator.reconcile.one_pass import Pass
 from agentworld_operator.reconcile.read import members_of
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import (
     COMPONENT_LABEL,
     MANAGER,

@@ -19,10 +19,10 @@ from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
 from agentworld_operator.plan.keys import SPEC_GENERATION
+from agentworld_operator.reconcile.adoption import Succession
+from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import read_copy
-from agentworld_operator.reconcile.home import key_id_in
-from agentworld_operator.reconcile.one_pass import Pass
-from agentworld_operator.reconcile.succession import Succession
+from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import (
     REACHED,
     RESTORED,

@@ -17,8 +17,8 @@ from agentworld_core.planning.node_config import Renewal
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_operator.plan import files
 from agentworld_operator.reconcile.apply import Applier
+from agentworld_operator.reconcile.backend import KubernetesHome
 from agentworld_operator.reconcile.context import Context, Snapshot
-from agentworld_operator.reconcile.home import KubernetesHome
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import REACHED, RESTORED, Object, annotation
 
