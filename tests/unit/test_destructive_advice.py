@@ -28,7 +28,7 @@ CASES = {
         "test_who_may_not_leave_now_is_told_with_the_way_out",
     ),
     "of the World forces it": (
-        "node/local/test_merging.py",
+        "node/supervisor/test_merging.py",
         "test_more_members_than_the_quorum_can_lose_are_refused_before_anything_is_applied",
     ),
     "aw/{world.name} {CONTINUE_AT}": (
@@ -36,7 +36,7 @@ CASES = {
         "test_an_older_copy_of_the_blocks_does_not_become_the_world_until_a_person_says_so",
     ),
     "annotation {CONTINUE_AT}": (
-        "node/local/test_driver.py",
+        "node/supervisor/test_reconciler.py",
         "test_older_blocks_count_once_a_person_names_the_newest_that_is_left",
     ),
     "patch secret": (
@@ -56,11 +56,11 @@ CASES = {
         "test_keys_that_were_made_before_are_not_used",
     ),
     "Copy what is on it": (
-        "operator/test_roll.py",
+        "operator/test_rollout.py",
         "test_a_pod_that_alone_keeps_the_only_blocks_from_being_deleted_stays",
     ),
     "replaced when you delete": (
-        "operator/test_roll.py",
+        "operator/test_rollout.py",
         "test_a_pod_that_alone_keeps_the_only_blocks_from_being_deleted_stays",
     ),
     "make it, or delete this": (
@@ -68,7 +68,7 @@ CASES = {
         "test_a_validator_without_a_world_says_so",
     ),
     "remove this object from the bucket": (
-        "node/sync/test_bucket.py",
+        "node/backup/test_uploader.py",
         "test_other_bytes_are_not_taken",
     ),
     "with --votes-lost": (
@@ -84,7 +84,7 @@ CASES = {
         "test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything",
     ),
     "to verify all blocks again, delete": (
-        "node/local/test_resumed_restore.py",
+        "node/supervisor/test_resumed_restore.py",
         "test_it_resumes_and_a_finished_run_is_not_reused",
     ),
     "agentworld reset": (

@@ -15,7 +15,7 @@ from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import RULES
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_operator.reconcile.world import has_news
-from tests.unit.node.local.fakes import FakeProcess, OneMachine, declared, world
+from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, world
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import with_card
 

@@ -10,7 +10,7 @@ import pytest
 from agentworld_client.status import AlertsState
 from agentworld_core.consensus.status import ProgressVerdict
 from tests.effort import few_of
-from tests.unit.node.local.fakes import FakeProcess, OneMachine, declared, resource
+from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, resource
 from tests.unit.operator.harness import running
 
 SPEC: dict[str, Any] = {"gateway": {"replicas": 1}, "replay": {"suspend": True}}

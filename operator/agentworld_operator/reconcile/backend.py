@@ -37,7 +37,7 @@ _REVOCATION = "revocation-"
 
 
 class KubernetesHome:
-    """Keys, identities, signed documents and nodes of one world during one reconcile (``agentworld_control.backend.Home``).
+    """The Kubernetes implementation of ``agentworld_control.backend.Home``, for one reconcile of one world.
 
     ``held`` are the generations of each MembershipKey, ``identities`` and their ``peer_ids`` those
     of the validators that have one, ``pods`` what may be asked, as it was when the pass began.

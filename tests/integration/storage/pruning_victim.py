@@ -22,10 +22,10 @@ from agentworld_node.backup.uploader import Bucket
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.filesystem import FileSystem
 from tests.integration.storage.victim import Countdown
+from tests.unit.node.backup.test_pruning import use_small_pages
+from tests.unit.node.backup.test_uploader import SPEC
 from tests.unit.node.maintenance.folders import long_chain
 from tests.unit.node.material import settings_of
-from tests.unit.node.sync.test_bucket import SPEC
-from tests.unit.node.sync.test_pruning import use_small_pages
 
 
 def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> Pruner:

@@ -40,9 +40,9 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.api.status import StatusReporter
 from agentworld_node.node import Node
 from tests.simulation.kernel import Violation
-from tests.unit.membership.homes import Killed, Store
-from tests.unit.node.local.fakes import declared, resource
+from tests.unit.control.homes import Killed, Store
 from tests.unit.node.material import WORLD, identity, peer_id, signer
+from tests.unit.node.supervisor.fakes import declared, resource
 
 if TYPE_CHECKING:
     from tests.simulation.nodes.machine import Machine

@@ -32,9 +32,9 @@ from tests.unit.node.consensus.test_executor import executor, proposed
 from tests.unit.node.material import WORLD, Material, agent, signer
 from tests.unit.node.rig import rig
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
-from tests.unit.node.sync.test_blocks import Server
-from tests.unit.node.sync.test_blocks import start as follow
-from tests.unit.node.sync.test_joining import Provider, joining
+from tests.unit.node.sync.test_block_sync import Server
+from tests.unit.node.sync.test_block_sync import start as follow
+from tests.unit.node.sync.test_state_sync import Provider, joining
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from tests.unit.node.maintenance.folders import contents
 from tests.unit.node.material import Material, make_genesis, next_epoch, peer_id, registrations
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
 from tests.unit.node.storage.damage import lose_blob
-from tests.unit.node.sync.test_joining import grow
+from tests.unit.node.sync.test_state_sync import grow
 
 STORES = {"roles": ("storage",), "retain_snapshots": 2}
 

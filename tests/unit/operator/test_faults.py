@@ -12,8 +12,8 @@ from agentworld_operator.controller import Controller
 from tests.effort import few_of
 from tests.unit.operator.fake_kube import Object
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_restoring import BACKUP, STORE, restored
-from tests.unit.operator.test_roll import images
+from tests.unit.operator.test_restore import BACKUP, STORE, restored
+from tests.unit.operator.test_rollout import images
 
 
 async def rolled() -> Harness:

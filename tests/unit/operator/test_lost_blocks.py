@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.operator.fake_nodes import FakeNodes
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_succession import delete, do_as_told
+from tests.unit.operator.test_adoption import delete, do_as_told
 
 
 def told(harness: Harness) -> int:

@@ -1,6 +1,6 @@
 """What is seen of scaling, rotation and revocation on Kubernetes, and the operator killed at every single write.
 
-What the driver decides in any home is in ``tests/unit/membership``.
+What the driver decides in any home is in ``tests/unit/control``.
 """
 
 import base64

@@ -6,7 +6,7 @@ import pytest
 
 from agentworld_core.planning.rollout import Turns
 from tests.unit.operator.harness import Harness, running
-from tests.unit.operator.test_roll import cordon, upgrade
+from tests.unit.operator.test_rollout import cordon, upgrade
 
 MINUTE_MS = 60_000
 

@@ -22,7 +22,7 @@ from agentworld_node.sync import past_states
 from tests.unit.node.api.test_server import Http, committed, error_of, http
 from tests.unit.node.material import agent
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually
-from tests.unit.node.sync.test_joining import grow
+from tests.unit.node.sync.test_state_sync import grow
 
 __all__ = ["http"]
 

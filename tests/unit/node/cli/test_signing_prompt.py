@@ -22,10 +22,10 @@ from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Directory, Revocation
 from agentworld_node.cli.app import app
 from agentworld_node.cli.commands import party as parties
+from tests.unit.control.founders import Founders
+from tests.unit.control.parties import Party, SharedChain, party
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import register
-from tests.unit.membership.founders import Founders
-from tests.unit.membership.parties import Party, SharedChain, party
 
 
 @pytest.fixture

@@ -23,10 +23,10 @@ from agentworld_node.ledger.data_dir import DataFolder, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage import format_v1 as former
 from agentworld_node.storage.world_file import WORLD, WorldFile
-from tests.unit.node.ledger.test_taking_over import Killed, Life, contents
+from tests.unit.node.ledger.test_migration import Killed, Life, contents
 from tests.unit.node.maintenance.folders import change, fill, long_chain
 from tests.unit.node.storage.damage import flip_page
-from tests.unit.node.storage.former_folders import unpack
+from tests.unit.node.storage.format_v1_dirs import unpack
 
 BATCH_ROWS = 8
 

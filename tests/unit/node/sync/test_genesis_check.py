@@ -24,8 +24,8 @@ from agentworld_node.sync import genesis_check
 from agentworld_node.sync import peer_discovery as finding
 from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
 from tests.memory_network import MemoryHub
-from tests.unit.membership.founders import Founders
-from tests.unit.membership.parties import Shared, SharedPoller
+from tests.unit.control.founders import Founders
+from tests.unit.control.parties import Shared, SharedPoller
 from tests.unit.node.material import PARAMETERS, Material, next_epoch, peer_id, registrations, signer
 from tests.unit.node.running import eventually, memory_world
 

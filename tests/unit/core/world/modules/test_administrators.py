@@ -16,7 +16,7 @@ from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import governance
 from agentworld_core.world.modules.state_records import ManifestRecord, read_manifest
 from agentworld_core.world.state import RULES, StateDraft
-from tests.unit.core.ledger.test_first_state import PARAMETERS, another, do
+from tests.unit.core.ledger.test_fork_state import PARAMETERS, another, do
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, a_receipt
 from tests.unit.core.world.modules.test_effects import a_world, bring

@@ -1,0 +1,94 @@
+"""A world and the one that it goes on from: where they part, in what agents do or in what comes of it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from agentworld.world import World
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.audit.fork_comparison import Futures, compare_futures
+from agentworld_client.errors import VerificationFailed
+
+COUNTER = Path(__file__).parents[4] / "examples" / "modules" / "counter" / "counter.wasm"
+
+
+async def compared(folder: Path, one: World, other: World) -> Futures | None:
+    """What comparing the archives of two worlds comes to."""
+    paths = [folder / f"{number}.tar" for number in (1, 2)]
+    for world, path in zip((one, other), paths, strict=True):
+        world.export(path)
+    with ArchiveSource(paths[0]) as first, ArchiveSource(paths[1]) as second:
+        return await compare_futures(first, second)
+
+
+def a_world(name: str = "world") -> World:
+    world = World(COUNTER, name=name)
+    world.agent("ada").act("counter.add", by=5)
+    return world
+
+
+async def test_worlds_part_at_the_first_action_that_another_agent_did_or_did_otherwise(tmp_path: Path) -> None:
+    world = a_world()
+    future = world.fork("other")
+    for one in (world, future):
+        one.agent("ada").act("counter.add", by=2)
+        one.step()
+    world.agent("ada").act("counter.add", by=3)
+    future.agent("ada").act("counter.add", by=4)
+    found = await compared(tmp_path, future, world)
+    assert found is not None
+    assert (found.origin.world_id, found.origin.height, found.worlds, found.alike) == (
+        "world",
+        2,
+        ("other", "world"),
+        1,
+    )
+    parted = found.as_dict()["parted"]
+    assert [(deed["height"], deed["payload"], deed["results"]) for deed in parted] == [
+        (3, {"by": 4}, {"counter": 11}),
+        (5, {"by": 3}, {"counter": 10}),
+    ]
+
+
+async def test_the_same_action_with_another_outcome_parts_them_too(tmp_path: Path) -> None:
+    world = a_world()
+    future = world.fork("other")
+    world.agent("bob")
+    for one in (world, future):
+        one.step([one.agent("ada").action("message.send", to="bob", body="hello")])
+    found = await compared(tmp_path, world, future)
+    assert found is not None
+    assert found.alike == 0
+    first, second = found.as_dict()["parted"]
+    assert (first["actor_id"], second["actor_id"], second["code"]) == ("bob", "ada", "not_found")
+
+
+async def test_two_futures_of_one_world_are_the_same_as_far_as_both_have_come(tmp_path: Path) -> None:
+    world = a_world()
+    futures = [world.fork(name) for name in ("one", "two")]
+    for future in (*futures, futures[0]):
+        future.agent("ada").act("counter.add", by=1)
+    found = await compared(tmp_path, *futures)
+    assert found is not None
+    assert (found.worlds, found.alike, found.parted) == (("one", "two"), 1, None)
+
+
+async def test_worlds_with_nothing_in_common_are_not_compared(tmp_path: Path) -> None:
+    assert await compared(tmp_path, a_world(), a_world("other")) is None
+
+
+async def test_a_state_that_the_earlier_world_never_had_is_found_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = a_world()
+    future = world.fork("other")
+    block = ArchiveSource.block
+
+    async def another(source: ArchiveSource, _name: str | int) -> object:
+        return await block(source, 1)
+
+    monkeypatch.setattr(ArchiveSource, "block", another)
+    with pytest.raises(VerificationFailed, match="height 2: the state root there is"):
+        await compared(tmp_path, world, future)

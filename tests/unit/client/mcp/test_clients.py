@@ -1,0 +1,281 @@
+"""The MCP server as third-party clients meet it: schemas, guards, pauses, tokens and records."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+
+import aiohttp
+import pytest
+from mcp import Client
+
+from agentworld.gateway import MemoryGateway
+from agentworld.world import World
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.errors import GatewayUnreachable
+from agentworld_client.mcp import server as mcp_server
+from agentworld_client.mcp.server import serving
+from agentworld_client.mcp.transcript import check
+from agentworld_core.errors import HashMismatch, InvalidField, Unauthorized
+from agentworld_core.hashing import content_id
+from agentworld_core.ordering.rate import RateLimit
+from tests.unit.client.mcp.test_server import TOWN, checked, playing
+from tests.unit.client.mcp.tool_subset import assert_portable
+from tests.unit.node.running import PATIENCE
+
+pytestmark = pytest.mark.real_time
+
+ODD_RULES = """
+from typing import Any, Literal
+from agentworld import on
+
+@on("odd.walk")
+def walk(state, action, way: Literal["north", "south"], größe: int, bags: list[dict[str, Any]], to: str | None = None):
+    return [way, größe, bags, to]
+
+@on("3d.unusable")
+def unusable(state, action):
+    pass
+
+@on("odd.free")
+def free(state, action):
+    return action.payload
+"""
+
+
+def world_with(tmp_path, rules):
+    (tmp_path / "odd.py").write_text(rules, encoding="utf-8")
+    return World([tmp_path / "odd.py"])
+
+
+def rule_for(kind):
+    return f'from agentworld import on\n@on("{kind}")\ndef rule(state, action):\n    pass\n'
+
+
+@pytest.mark.slow
+async def test_tools_are_portable_and_take_both_published_and_declared_names(tmp_path):
+    with pytest.warns(UserWarning, match="3d.unusable.* will never be called"):
+        world = world_with(tmp_path, ODD_RULES)
+    async with playing(world) as call:
+        for tool in (await call.client.list_tools()).tools:
+            assert_portable(tool.input_schema)
+            assert not tool.name[0].isdigit()
+        expected = 'odd answers ["north", 2, [{"a": 1}], null]'
+        assert (await call("odd_walk", way="north", grosse=2, bags_json='[{"a": 1}]')).endswith(expected)
+        assert (await call("odd_walk", way="north", größe=2, bags=[{"a": 1}])).endswith(expected)
+        assert "bags must be a list" in await call("odd_walk", way="north", grosse=2, bags_json="[1]")
+        assert (await call("odd_free", payload_json='{"x": 1}')).endswith('{"x": 1}')
+        assert (await call("odd_free", x=1)).endswith('{"x": 1}')
+        await call("object_create", object_id="text", data="12")
+        await call("object_create", object_id="number", data_json="12")
+        assert [world.value(f"object/{name}")["data"] for name in ("text", "number")] == ["12", 12]
+        for bad in ("NaN", "1.5", "1" * 30, r'"\ud800"', r'{"\ud800": 1}', "[" * 40 + "]" * 40, "[" * 600 + "]" * 600):
+            assert (await call("object_create", object_id="bad", data_json=bad)).startswith("!"), bad
+        assert "not for models" in await call("object_create", object_id="record-1", data_json="1")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("pattern", "kind", "message"),
+    [
+        ("trade.*", "agent.leave", "not for models"),
+        ("*", "agent.leave", "not for models"),
+        ("trade.*", "object.delete", "act takes only the kinds trade.*"),
+    ],
+)
+async def test_act_takes_only_the_kinds_that_it_is_offered_for(tmp_path, pattern, kind, message):
+    world = world_with(tmp_path, rule_for(pattern))
+    async with playing(world) as call:
+        assert message in await call("act", kind=kind)
+    assert world.height == 1
+
+
+@pytest.mark.slow
+async def test_a_rule_for_the_kind_act_is_an_ordinary_tool(tmp_path):
+    async with playing(world_with(tmp_path, rule_for("act"))) as call:
+        assert (await call("act")).startswith("Done")
+
+
+async def test_read_hides_helpers_and_seals_as_look_does(tmp_path):
+    world = World()
+    (bob,) = world.agents(["bob"])
+    async with world.connect(agent="admin", key=world._signer("governance")) as helper:
+        await helper.register()
+    assert world.value("agent/admin")["helper"]
+    names = [f"record-{number}" for number in range(20)] + [f"stone-{number}" for number in range(9)]
+    world.step(bob.action("object.create", object_id=name, data=1) for name in names)
+    async with playing(world, record=tmp_path) as call:
+        assert [line.partition(":")[0] for line in (await call("read", table="agents")).splitlines()] == [
+            '"ada"',
+            '"bob"',
+        ]
+        *rows, last = (await call("read", table="objects")).splitlines()
+        assert [row.partition(":")[0] for row in rows] == [f'"stone-{number}"' for number in range(8)]
+        assert last.startswith("There are more")
+
+
+async def test_refusals_can_be_normal_results_but_an_outage_stays_an_error(tmp_path, monkeypatch):
+    async def unreachable(*_):
+        raise GatewayUnreachable("no answer")
+
+    monkeypatch.setattr(mcp_server, "monotonic_ms", lambda: 0)
+    limit = RateLimit(per_second=1, burst=3)
+    async with playing(World(), refusals_as_results=True, record=tmp_path, limit=limit) as call:
+        assert (await call("object_delete", object_id="none")).startswith("Refused: ")
+        assert (await call("agent_move")).startswith("Refused: ")
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryGateway, "tip", unreachable)
+            assert (await call("look")).startswith("!Not done")
+        assert (await call("look")).startswith("Not done: you may call")
+    lines = [json.loads(line) for line in (tmp_path / "ada.jsonl").read_text().splitlines()]
+    assert [line["error"] for line in lines if "tool" in line] == [True, True, True]
+
+
+async def test_a_record_is_checked_against_an_archive(tmp_path):
+    world, path = World([TOWN]), tmp_path / "ada.jsonl"
+    async with playing(world, record=tmp_path) as call:
+        await call("town_work")
+    world.export(tmp_path / "world.tar")
+    with ArchiveSource(tmp_path / "world.tar") as archive:
+        assert await check(path, archive) == await checked(world, path)
+        path.write_text(path.read_text().replace("bread", "gold"))
+        with pytest.raises(HashMismatch):
+            await check(path, archive)
+
+
+@pytest.fixture
+async def running(monkeypatch):
+    """Give in-process worlds a pause: while the event is clear, submissions wait, as they do at a real gateway."""
+    event, post = asyncio.Event(), MemoryGateway._post
+    event.set()
+
+    async def held_post(gateway, actions, wait):
+        await event.wait()
+        return await post(gateway, actions, wait)
+
+    async def time(_gateway):
+        return {"paused": not event.is_set()}
+
+    monkeypatch.setattr(MemoryGateway, "_post", held_post)
+    monkeypatch.setattr(MemoryGateway, "time", time)
+    monkeypatch.setattr(mcp_server, "_PAUSE_CHECK_SECONDS", 0.01, raising=False)
+    return event
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+async def test_a_pause_is_reported_and_one_action_waits_for_its_end(running, tmp_path, is_new):
+    world = World()
+    world.agents([] if is_new else ["ada"])
+    running.clear()
+    async with asyncio.timeout(PATIENCE), playing(world, record=tmp_path) as call:
+        seen = await call("look")
+        assert "The world is paused" in seen
+        assert ("your registration is waiting" in seen) == is_new
+        assert "paused. Your action is queued" in await call("agent_move", to=[1, 1])
+        assert "Not done: the world is paused" in await call("agent_move", to=[2, 2])
+        running.set()
+        while "Your queued agent_move: Done" not in (seen := await call("wait", seconds=45)):
+            pass
+        assert "paused" not in seen
+    assert [event.payload["to"] for event in world.events("agent.moved")] == [[1, 1]]
+    assert (await checked(world, tmp_path / "ada.jsonl")).items() >= {"actions": 1, "unsealed": 0}.items()
+
+
+async def test_a_server_stops_during_a_pause_and_seals_at_its_next_start(running, tmp_path, caplog):
+    world = World()
+    async with asyncio.timeout(PATIENCE), playing(world, record=tmp_path) as call:
+        running.clear()
+        await call("agent_move", to=[1, 1])
+    assert "stopping while the world is paused" in caplog.text
+    running.set()
+    async with playing(world, record=tmp_path):
+        pass
+    assert not world.events("agent.moved")
+    assert (await checked(world, tmp_path / "ada.jsonl"))["unsealed"] == 0
+
+
+async def test_the_handshake_need_not_wait_for_a_stalled_world_and_a_late_failure_is_raised(running, monkeypatch):
+    async def not_paused(_gateway):
+        return {"paused": False}
+
+    async def serve():
+        async with world.connect(agent="ada") as ada, serving([ada], wait_to_join=False) as server:
+            async with Client(server) as client:
+                assert (await client.list_tools()).tools
+            running.set()
+            await server.following
+
+    async def taken(*_):
+        await running.wait()
+        raise Unauthorized("belongs to another key")
+
+    world = World()
+    monkeypatch.setattr(MemoryGateway, "time", not_paused)
+    monkeypatch.setattr(ConnectedAgent, "register", taken)
+    running.clear()
+    async with asyncio.timeout(PATIENCE):
+        with pytest.raises(Unauthorized):
+            await serve()
+
+
+@asynccontextmanager
+async def over_http(world):
+    """Yield a server for ada and bob, and a function that sends a request and returns its status and session id."""
+    client = {"name": "test", "version": "1"}
+    params = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client}
+    async with (
+        world.connect(agents=["ada", "bob"]) as agents,
+        serving(agents, http=0) as server,
+        aiohttp.ClientSession(headers={"Accept": "application/json, text/event-stream"}) as http,
+    ):
+
+        async def request(token, method="POST", session=None):
+            headers = {"Authorization": f"Bearer {token}"} | ({"Mcp-Session-Id": session} if session else {})
+            body = {"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": params}
+            async with http.request(method, server.url, json=body, headers=headers) as response:
+                return response.status, response.headers.get("Mcp-Session-Id")
+
+        yield server, request, agents[0]
+
+
+async def test_a_session_belongs_to_the_token_that_opened_it():
+    async with over_http(World()) as (server, request, _):
+        _, session = await request(server.tokens["ada"])
+        assert (await request(server.tokens["bob"], "DELETE", session))[0] == 404
+        assert (await request(server.tokens["ada"], "DELETE", session))[0] == 200
+
+
+async def test_a_released_token_works_until_it_is_renewed_and_then_in_no_fork(tmp_path, monkeypatch):
+    from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
+
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    world = World()
+    async with over_http(world) as (server, request, ada):
+        await create_secret_if_new(ada)
+        released = f"ada.{content_id(b'mcp/ada/' + ada.agent.signer.pem())[:40]}"
+        status, session = await request(released)
+        assert (status, server.tokens["ada"]) == (200, released)
+        renew_token(ada)
+        renewed = current_token(ada, server._watch.genesis_hash)
+        assert [(await request(token))[0] for token in (released, renewed, server.tokens["bob"])] == [401, 200, 200]
+        assert (await request(renewed, "DELETE", session))[0] == 404
+    async with over_http(world.fork("other")) as (server, request, _):
+        assert [(await request(token))[0] for token in (released, renewed, server.tokens["ada"])] == [401, 401, 200]
+    async with over_http(world) as (server, request, _):
+        assert server.tokens["ada"] == renewed
+        (secret,) = tmp_path.glob("agentworld/.mcp-secrets/*")
+        assert secret.stat().st_mode & 0o777 == 0o600
+        secret.unlink()
+        secret.mkdir()  # unreadable, also for root
+        assert [(await request(token))[0] for token in (released, renewed)] == [401, 401]
+
+
+@pytest.mark.parametrize("port", [True, -1, "8000"])
+async def test_a_bad_port_is_refused_before_an_agent_is_registered(port):
+    world = World()
+    with pytest.raises(InvalidField, match="use 0 for a free port"):
+        async with playing(world, http=port):
+            pass
+    assert world.height == 0

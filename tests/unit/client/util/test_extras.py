@@ -1,0 +1,107 @@
+"""The command that a program names when packages are missing: from the same source, into the same environment."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+import tomllib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_client.util.extras import libp2p_notice, native_notice, need_extra
+from agentworld_core import native
+
+Advice = Callable[..., str]
+
+
+@pytest.fixture
+def advice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Advice:
+    """What is said in an environment of its own, where agent-world was installed from a source."""
+    environment = tmp_path / "venvs" / "agent-world"
+    (environment / "bin").mkdir(parents=True)
+    pip = environment / "bin" / "pip"
+    pip.write_text("#!/bin/sh\n")
+    pip.chmod(0o755)
+    monkeypatch.setattr(sys, "prefix", str(environment))
+    monkeypatch.setattr(sys, "executable", str(environment / "bin" / "python"))
+    monkeypatch.setenv("PATH", str(pip.parent))
+
+    def say(source: Any = None) -> str:
+        package = environment / "agent_world-1.0.dist-info"
+        package.mkdir()
+        (package / "METADATA").write_text("Metadata-Version: 2.1\nName: agent-world\nVersion: 1.0\n")
+        if source is not None:
+            (package / "direct_url.json").write_text(json.dumps(source))
+        monkeypatch.syspath_prepend(environment)
+        with pytest.raises(SystemExit) as end:
+            need_extra("node", "no_such_module")
+        return str(end.value).partition("install them")[2]
+
+    return say
+
+
+@pytest.mark.parametrize(
+    ("source", "command"),
+    [
+        ({"url": "file:///src/agent-world", "dir_info": {}}, '"agent-world[node] @ file:///src/agent-world"'),
+        ({"url": "file:///my%20src", "dir_info": {"editable": True}}, '--editable "/my src[node]"'),
+        (
+            {"url": "https://host/a.git", "vcs_info": {"vcs": "git", "requested_revision": "v1", "commit_id": "ab12"}},
+            '"agent-world[node] @ git+https://host/a.git@ab12"',
+        ),
+        (
+            {"url": "https://host/a.git", "vcs_info": {"vcs": "git", "commit_id": "ab12"}, "subdirectory": "worlds"},
+            '"agent-world[node] @ git+https://host/a.git@ab12#subdirectory=worlds"',
+        ),
+        (
+            {"url": "file:///agent_world-1.0-py3-none-any.whl", "archive_info": {}},
+            '"agent-world[node] @ file:///agent_world-1.0-py3-none-any.whl"',
+        ),
+    ],
+)
+def test_an_extra_is_of_what_is_installed(source: Any, command: str, advice: Advice) -> None:
+    assert advice(source) == f": pip install {command}"
+
+
+def test_a_package_that_came_from_an_index_is_looked_for_in_none(advice: Advice) -> None:
+    assert advice() == ', in a checkout of agent-world: pip install ".[node]"'
+
+
+def test_libp2p_is_installed_without_what_pip_cannot_install(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert libp2p_notice() == ""
+    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None if name == "libp2p" else name)
+    project = tomllib.loads((Path(__file__).parents[4] / "pyproject.toml").read_text())["project"]
+    _, itself, *imported = (text.partition(" ;")[0] for text in project["optional-dependencies"]["libp2p"])
+    command = shlex.split(libp2p_notice().partition("install it: ")[2])
+    assert command == ["pip", "install", *imported, "&&", "pip", "install", "--no-deps", itself]
+
+
+def test_native_code_that_is_missing_is_named_with_its_command(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(native, "why_unused", "is missing")
+    assert native_notice().startswith("agent-world-native is missing, ")
+    assert native_notice().endswith(": pip install --force-reinstall ./native")
+    monkeypatch.setattr(native, "why_unused", "")
+    assert native_notice() == ""
+
+
+def test_an_environment_of_pipx_is_reached_by_pipx(advice: Advice) -> None:
+    Path(sys.prefix, "pipx_metadata.json").write_text("{}")
+    assert advice() == ', in a checkout of agent-world: pipx runpip agent-world install ".[node]"'
+
+
+def test_a_pip_of_another_environment_is_not_named(
+    advice: Advice, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert advice() == f', in a checkout of agent-world: {sys.prefix}/bin/python -m pip install ".[node]"'
+
+
+@pytest.mark.slow
+def test_an_environment_of_uv_has_no_pip(advice: Advice, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path(sys.prefix, "bin", "pip").rename(Path(sys.prefix, "bin", "uv"))
+    monkeypatch.setattr("agentworld_client.util.extras.find_spec", lambda name: None)
+    assert advice() == f', in a checkout of agent-world: uv pip install --python {sys.prefix}/bin/python ".[node]"'

@@ -1,0 +1,254 @@
+"""Worlds under the membership driver: one in memory, and the two real homes over their stand-ins."""
+
+from __future__ import annotations
+
+import abc
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from agentworld_client.status import IN_SYNC, LAGGING, Epoch, NodeStatus
+from agentworld_control.backend import Signed
+from agentworld_control.membership import MembershipPass, Observation, drive_membership
+from agentworld_control.signature_collector import make_genesis
+from agentworld_core.errors import InvalidField
+from agentworld_core.manifests.resources import MembershipKey
+from agentworld_core.membership.directory import find_member, key_entry
+from agentworld_core.membership.rotation import KeyRing, RotationProgress
+from agentworld_core.messages import Directory, KeyEntry, Revocation
+from agentworld_core.planning.membership import keys_in_use
+from agentworld_core.planning.topology import NodePlan, Topology
+from agentworld_core.signing import Ed25519Signer
+from tests.unit.core.membership.worlds import signer
+from tests.unit.node.supervisor.fakes import Chain, FakeClient, OneMachine, declared
+from tests.unit.operator.harness import Harness
+
+
+class Home(abc.ABC):
+    """A world and its nodes: those ``away`` do not answer, those ``behind`` have not caught up."""
+
+    def __init__(self) -> None:
+        self.chain = Chain()
+        self.away, self.behind = self.chain.silent, self.chain.behind
+        self.now_ms = 1_700_000_000_000
+        self.seen = MembershipPass()
+        """What the last pass has found."""
+
+    @abc.abstractmethod
+    def edit(self, *manifests: dict[str, Any]) -> None:
+        """Applies manifests."""
+
+    @abc.abstractmethod
+    def restart(self) -> None:
+        """Forgets what is not stored."""
+
+    @abc.abstractmethod
+    async def once(self) -> None:
+        """Lets the driver take a pass, and the nodes a step."""
+
+    async def begin(self, *manifests: dict[str, Any]) -> None:
+        self.edit(*manifests)
+        await self.settle()
+
+    async def passes(self, count: int) -> None:
+        for _ in range(count):
+            await self.once()
+
+    async def settle(self) -> None:
+        """Lets time pass until nothing changes any more."""
+        found: list[Any] = []
+        while len(found) < 3 or found[-3:] != found[-1:] * 3:
+            assert len(found) < 60, f"not settled: {self.seen}"
+            await self.once()
+            found.append((self.seen, len(self.directories)))
+
+    @property
+    def directories(self) -> list[Directory]:
+        """All that have been in force."""
+        return self.chain.directories
+
+    def revoked(self, node: str) -> dict[str, Revocation]:
+        """Returns what a node knows, to look at or to add to."""
+        return self.chain.revoked.setdefault(node, {})
+
+
+class Killed(BaseException):
+    """The home is killed here."""
+
+
+class Store:
+    """The driver's home (``home.Home``) as a dictionary; it may be killed before or after any write."""
+
+    def __init__(self, chain: Chain):
+        self.entries: dict[tuple[Any, ...], Any] = {}
+        self.writes = 0
+        self.killed_at = 0.0
+        """A write has a whole number, and the moment after it the next half."""
+        self._chain = chain
+
+    def write(self, value: Any, *place: Any) -> None:
+        if self.entries.get(place) != value:
+            self.writes += 1
+            if self.writes == self.killed_at:
+                raise Killed
+            self.entries[place] = value
+            if self.writes + 0.5 == self.killed_at:
+                raise Killed
+
+    def ring(self, key: str) -> KeyRing:
+        made = sorted((place[2], value) for place, value in self.entries.items() if place[:2] == ("key", key))
+        progress, active = self.entries.get(("rotation", key), (RotationProgress(), ""))
+        return KeyRing(
+            generations=tuple(entry for _, (entry, _) in made),
+            asked={number: asked for number, (_, asked) in made},
+            active_key_id=active,
+            progress=progress,
+        )
+
+    def signers(self, key: str) -> dict[int, Ed25519Signer]:
+        return {place[2]: value for place, value in self.entries.items() if place[:2] == ("private", key) and value}
+
+    async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
+        raise InvalidField(f"generation {trusted[0].generation} is gone")
+
+    async def make_key(self, key: MembershipKey, generation: int) -> None:
+        public_key = bytes.fromhex(key.spec.public_key)
+        if not public_key:
+            made = signer(f"{key.name} {generation}")
+            self.write(made, "private", key.name, generation)
+            public_key = made.public_key
+        self.write((key_entry(public_key, generation), key.spec.generation), "key", key.name, generation)
+
+    async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
+        self.write((progress, active_key_id), "rotation", key)
+
+    async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
+        self.write(([item.key_id for item in signers.values()], active_key_id), "folder", node.name)
+
+    async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
+        for number, made in self.signers(key).items():
+            if made.key_id in key_ids:
+                self.write(None, "private", key, number)
+
+    def signed(self) -> Signed:
+        return self.entries.get(("signed",), Signed())
+
+    async def store(self, signed: Signed) -> None:
+        self.write(signed, "signed")
+
+    def unsigned(self) -> Mapping[str, bytes]:
+        return {}
+
+    async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
+        assert not files, "all keys are here"
+
+    def client(self, node: str) -> Any:
+        return FakeClient(node, self._chain)
+
+
+class InMemory(Home):
+    """Nothing but the driver, its store, and nodes that decide while the keys of a quorum count."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.store = Store(self.chain)
+        self.genesis: Any = None
+        self.declared: Any = None
+
+    def edit(self, *manifests: dict[str, Any]) -> None:
+        self.declared = declared(*manifests, current=self.declared)
+
+    def restart(self) -> None:
+        self.seen = MembershipPass()
+
+    async def once(self) -> None:
+        self.now_ms += 1_000
+        running = [place[1] for place in self.store.entries if place[0] == "folder"]
+        topology: Topology = self.declared.topology(running)
+        peer_ids = {node.name: f"peer-{node.name}" for node in topology.nodes}
+        for key in keys_in_use(topology):
+            if not self.store.ring(key.name).generations:
+                await self.store.make_key(key, key.spec.generation)
+        if self.genesis is None:
+            self.genesis = make_genesis(self.store, topology, peer_ids, now_ms=self.now_ms)
+            self.directories.append(self.genesis.directory)
+        statuses = {name: self._status(name) for name in running if name not in self.away}
+        seen = Observation(
+            topology=topology, genesis=self.genesis, statuses=statuses, peer_ids=peer_ids, now_ms=self.now_ms
+        )
+        acting = not topology.world.spec.paused
+        self.seen = await drive_membership(self.store, seen, acting=acting, before=self.seen)
+        self.chain.advance()
+
+    def _status(self, node: str) -> NodeStatus:
+        current, announced = self.directories[-1], self.chain.announced
+        found, active = self.store.entries["folder", node]
+        member = find_member(current, node)
+        trusted = [] if member is None else [key.key_id for key in member.keys]
+        usable = [key_id for key_id in found if key_id in trusted and key_id not in self.revoked(node)]
+        return NodeStatus(
+            node_id=node,
+            peer_id=f"peer-{node}",
+            sync_state=LAGGING if node in self.behind else IN_SYNC,
+            directory=Epoch(epoch=current.epoch),
+            pending=None if announced is None else Epoch(epoch=announced.epoch),
+            revoked=tuple(sorted(self.revoked(node))),
+            active_key_id=active if active in usable else next(reversed(usable), ""),
+        )
+
+
+class OnOneMachine(Home):
+    """The supervisor's driver over a folder."""
+
+    def __init__(self, folder: Path):
+        super().__init__()
+        self._folder = folder
+        self._machine: OneMachine | None = None
+
+    def edit(self, *manifests: dict[str, Any]) -> None:
+        if self._machine is None:
+            self._machine = OneMachine(self._folder, declared(*manifests), self.chain)
+        else:
+            self._machine.edit(*manifests)
+
+    def restart(self) -> None:
+        self._machine.restart()
+
+    async def once(self) -> None:
+        self.now_ms += 1_000
+        self.seen = (await self._machine.driver.run_once()).membership
+
+
+class OnKubernetes(Home):
+    """The operator's reconciler over an API server in memory."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._harness = Harness()
+        self._harness.nodes.unreachable, self._harness.nodes.slow_sync = self.away, self.behind
+
+    def edit(self, *manifests: dict[str, Any]) -> None:
+        for item in manifests:
+            self._harness.apply(item["kind"], item["metadata"]["name"], **item["spec"])
+
+    def restart(self) -> None:
+        self._harness.restart()
+
+    async def once(self) -> None:
+        self._harness.now_ms = self.now_ms
+        await self._harness.once()
+        self.now_ms = self._harness.now_ms
+        self.seen = next(iter(self._harness.context.membership.values()), self.seen)
+
+    async def settle(self) -> None:
+        await self.once()
+        await self._harness.settle()  # pods take longer than the driver
+        self.now_ms = self._harness.now_ms
+        await self.once()
+
+    @property
+    def directories(self) -> list[Directory]:
+        return self._harness.nodes.chain
+
+    def revoked(self, node: str) -> dict[str, Revocation]:
+        return self._harness.nodes.nodes[node].revoked

@@ -1,0 +1,170 @@
+"""Parties of a shared world, each the supervisor's driver over a folder of its own, with one chain in memory."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from pathlib import Path
+from typing import Any
+
+from agentworld_client.status import MemberSeen
+from agentworld_control.party import card_of
+from agentworld_control.signature_collector import governance_signers
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import DirectoryChanges, next_directory
+from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft
+from agentworld_core.membership.parties import majority, without
+from agentworld_core.membership.party_cards import Card
+from agentworld_core.messages import Directory, Revocation
+from agentworld_core.planning.genesis import shared_genesis
+from agentworld_core.signing import unsigned
+from agentworld_node.supervisor.reconciler import WorldDriver
+from agentworld_node.supervisor.status import WorldState
+from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder
+from tests.unit.node.supervisor.fakes import Chain, FakeClient, FakeFleet, FakePoller, OneMachine, declared, resource
+
+FOUR = ("ada", "bo", "cy", "di")
+
+
+def party(name: str, replicas: int = 1, *, pinned: str = "", port: int = 4001, **spec: Any) -> dict[str, Any]:
+    join = {"genesisHash": pinned, "addresses": [f"{name}.example:{port}"]}
+    spec = {"worldId": "aurora", "validators": {"replicas": replicas}, "gateway": {"replicas": 0}, "join": join, **spec}
+    return resource("World", name, **spec)
+
+
+def key_of(name: str, **spec: Any) -> dict[str, Any]:
+    return resource("MembershipKey", f"{name}-0", world=name, validator=f"{name}-0", **spec)
+
+
+def governance_of(name: str, **spec: Any) -> dict[str, Any]:
+    return resource("MembershipKey", f"{name}-governance", world=name, purpose="Governance", **spec)
+
+
+class SharedChain(Chain):
+    """Its nodes pass drafts on, which they keep for a few rounds."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.board: dict[Any, tuple[Any, int]] = {}
+        self.round = 0
+
+    def offer(self, document: Directory | Revocation) -> None:
+        before = self.board.get(unsigned(document), (document, 0))[0]
+        signatures = {item.key_id: item for item in (*before.signatures, *document.signatures)}
+        merged = dataclasses.replace(document, signatures=tuple(signatures[name] for name in sorted(signatures)))
+        self.board[unsigned(document)] = merged, self.round
+
+
+class SharedClient(FakeClient):
+    async def drafts(self) -> list[Any]:
+        return [document for document, heard in self._chain.board.values() if self._chain.round - heard < 4]
+
+    async def offer_draft(self, document: Any) -> None:
+        self._chain.offer(document)
+
+    async def publish_revocation(self, statement: Revocation, *, force: bool = False) -> dict[str, Any]:
+        await super().publish_revocation(statement, force=force)
+        for member in self._chain.current.members:  # by gossip
+            self._chain.revoked.setdefault(member.member_id, {}).setdefault(statement.key_id, statement)
+        return {}
+
+
+class SharedPoller(FakePoller):
+    def client(self, node_id: str) -> Any:
+        super().client(node_id)
+        return SharedClient(node_id, self._chain)
+
+    def _report(self, config: Any, genesis: str) -> Any:
+        status, chain = super()._report(config, genesis), self._chain
+        others = [member.member_id for member in chain.current.members if member.member_id != config.node_id]
+        seen = [MemberSeen(node_id=name, connected=True, in_step=True) for name in others if name not in chain.silent]
+        return status and dataclasses.replace(status, members=tuple(seen))
+
+
+class Party(OneMachine):
+    """One home; it has its keys at once, and runs when it is given a genesis."""
+
+    def __init__(self, folder: Path, chain: SharedChain, *manifests: dict[str, Any]):
+        self.home, self.chain, self.declared = WorldFolder(folder), chain, declared(*manifests)
+        self.name = self.declared.world.name
+        self.home.prepare()
+        self.home.make_first_keys(self.declared.topology())
+
+    def restart(self) -> None:
+        self.fleet = FakeFleet(self.home)
+        self.poller = SharedPoller(self.home, self.chain, self.fleet)
+        self.driver = WorldDriver(self.home, self.fleet, self.poller, self.declared)
+        self.driver.found()
+        self.base = WorldState(world=self.name, world_id="aurora", genesis_hash="", gateway="", data="")
+
+    def card(self) -> Card:
+        topology = self.declared.topology()
+        return card_of(self.home, topology, {node.name: self.home.identity(node.node_id) for node in topology.members})
+
+    @property
+    def signer(self) -> Any:
+        return governance_signers(self.home, self.declared.topology())[-1]
+
+    def waiting(self) -> list[Draft]:
+        return [read_draft(data, file=name) for name, data in self.home.unsigned().items()]
+
+    def sign(self, draft: Draft) -> None:
+        """What a person does with ``agentworld governance sign``."""
+        file = self.home.folder / UNSIGNED / draft.file_name
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(draft.signed(self.signer).encode())
+
+    def condition(self, kind: str) -> tuple[str, str]:
+        return next((row["reason"], row["message"]) for row in self.base.conditions if row["type"] == kind)
+
+
+class Shared:
+    """A world that these parties have founded."""
+
+    def __init__(self, folder: Path, names: tuple[str, ...] = FOUR):
+        self.folder, self.chain, self.now_ms = folder, SharedChain(), 1_700_000_000_000
+        self.homes = {name: Party(folder / name, self.chain, party(name)) for name in names}
+        cards, world = [home.card() for home in self.homes.values()], declared(party("aurora")).world
+        draft = Draft(document=shared_genesis(world, cards, threshold=None, created_at_ms=self.now_ms, modules=()))
+        self.genesis = functools.reduce(Draft.signed, [home.signer for home in self.homes.values()] * 2, draft).document
+        self.pinned = genesis_hash(self.genesis)
+        for home in self.homes.values():
+            self._begin(home)
+
+    def __getitem__(self, name: str) -> Party:
+        return self.homes[name]
+
+    def join(self, name: str, *manifests: dict[str, Any]) -> Party:
+        self.homes[name] = Party(self.folder / name, self.chain, *(manifests or [party(name)]))
+        self._begin(self.homes[name])
+        return self.homes[name]
+
+    def _begin(self, home: Party) -> None:
+        home.home.save_genesis(self.genesis)
+        home.restart()
+
+    async def rounds(self, count: int = 12) -> None:
+        """Lets every home that is there take so many passes, in turn."""
+        for _ in range(count):
+            self.now_ms += 1_000
+            self.chain.round += 1
+            for home in [home for home in self.homes.values() if f"{home.name}-0" not in self.chain.silent]:
+                await home.once()
+
+    @property
+    def members(self) -> dict[str, list[int]]:
+        return {member.member_id: [key.generation for key in member.keys] for member in self.chain.current.members}
+
+    def draft(self, changes: DirectoryChanges) -> Draft:
+        proposed = next_directory(self.chain.current, changes, now_ms=self.now_ms)
+        proposed = dataclasses.replace(proposed, expires_at_ms=self.now_ms + WAITS_MS)
+        return Draft(document=proposed, current=self.chain.current)
+
+    def admitting(self, card: Card) -> Draft:
+        current = self.chain.current
+        members, keys = [*current.members, *card.members], [*current.governance, card.governance]
+        return self.draft(DirectoryChanges(members=members, governance=keys, governance_threshold=majority(len(keys))))
+
+    def removing(self, name: str) -> Draft:
+        changes = without(self.chain.current, [name])
+        return self.draft(dataclasses.replace(changes, governance_threshold=majority(len(changes.governance))))

@@ -1,0 +1,576 @@
+"""Homes that share a world: what each does by itself, what it leaves to people, and what is never possible."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import dataclasses
+import functools
+import itertools
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
+from agentworld_control.backend import Signed
+from agentworld_control.party import invitation_to
+from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import DirectoryChanges, find_member, key_entry, next_directory, with_keys
+from agentworld_core.membership.drafts import WAITS_MS
+from agentworld_core.membership.parties import address_of, governance_keys, labelled, without
+from agentworld_core.membership.party_cards import CARD, INVITATION
+from agentworld_core.messages import Member, Revocation
+from agentworld_core.planning.genesis import check_shared, shared_genesis
+from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_others
+from agentworld_core.signing import add_signature
+from agentworld_node.cli.app import app
+from agentworld_node.cli.commands import governance as signing
+from agentworld_node.config_files import read_peers
+from agentworld_node.supervisor import reconciler as driver
+from agentworld_node.supervisor.manifests import RefusedManifests
+from tests.unit.control.parties import FOUR, Party, Shared, SharedChain, SharedClient, governance_of, key_of, party
+from tests.unit.core.membership.worlds import signer
+from tests.unit.node.supervisor.fakes import OneMachine, declared, resource
+from tests.unit.node.supervisor.fakes import world as own_world
+
+AT_FIRST = {f"{name}-0": [1] for name in FOUR}
+AT_ONCE: dict[str, Any] = {"rotation": {"overlap": "1s"}}
+
+
+@pytest.fixture
+async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shared:
+    made = Shared(tmp_path)
+    monkeypatch.setattr(driver, "unix_ms", lambda: made.now_ms)
+    await made.rounds(3)
+    return made
+
+
+def cards(folder: Path, **replicas: int) -> list[Any]:
+    return [Party(folder / name, SharedChain(), party(name, count)).card() for name, count in replicas.items()]
+
+
+def founded(given: list[Any], threshold: int | None = None) -> Any:
+    return shared_genesis(declared(party("aurora")).world, given, threshold=threshold, created_at_ms=1, modules=())
+
+
+async def with_guest(folder: Path) -> tuple[OneMachine, Member]:
+    """A world of one home, in which a directory that was made by hand has a validator that runs elsewhere."""
+    machine = OneMachine(folder, declared(own_world(3)))
+    await machine.settle()
+    key, current = key_entry(signer("guest").public_key, 1), machine.chain.current
+    guest = Member(member_id="guest", peer_id="elsewhere", keys=(key,), weight=1, roles=("validator",))
+    proposed = next_directory(current, DirectoryChanges(members=[*current.members, guest]), now_ms=1)
+    machine.chain.submit(add_signature(proposed, machine.home.signers("aurora-governance")[1]))
+    await machine.passes(8)
+    return machine, guest
+
+
+# What is never possible
+
+
+@pytest.mark.slow
+async def test_no_home_makes_a_key_or_an_identity_for_a_validator_that_it_does_not_run(
+    world: Shared, tmp_path: Path
+) -> None:
+    with pytest.raises(RefusedManifests, match="is no id of this party"):
+        world["ada"].edit(resource("Validator", "mine", world="ada", validatorId="bo-0"))
+    # A second home that calls itself like a party.
+    other = world.join("twin", party("bo"))
+    await world.rounds()
+    assert list(other.home.signers("bo-0")) == [1]
+    assert "that name is taken" in other.condition("Degraded")[1]
+    assert (len(world.chain.directories), world.chain.board) == (1, {})
+
+    machine, guest = await with_guest(tmp_path / "one")
+    machine.edit(resource("Validator", "guest", world="aurora", suspend=True))
+    state = await machine.passes(8)
+    assert find_member(machine.chain.current, "guest") == guest
+    assert not machine.home.signers("guest")
+    assert "somebody else runs" in state.problems[0]
+
+
+@pytest.mark.slow
+async def test_silence_in_a_manifest_removes_nobody_elses_validator(world: Shared, tmp_path: Path) -> None:
+    await world.rounds()
+    assert (world.members, world.chain.board) == (AT_FIRST, {})
+    assert all(home.base.settled and home.base.voting == 4 for home in world.homes.values())
+
+    machine, guest = await with_guest(tmp_path / "one")
+    assert find_member(machine.chain.current, "guest") == guest
+    machine.edit(own_world(4))
+    await machine.passes(8)
+    assert len(machine.chain.current.members) == 5
+
+
+@pytest.mark.slow
+async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_path: Path) -> None:
+    with pytest.raises(InvalidField, match="solo would have 1 of 1 votes"):
+        founded(cards(tmp_path, solo=1))
+    with pytest.raises(InvalidField, match="big would have 3 of 4 votes"):
+        founded(cards(tmp_path, big=3, small=1))
+    with pytest.raises(InvalidField, match="no party may change the members alone"):
+        founded(cards(tmp_path, one=1, two=1, three=1), threshold=1)
+    second_key = [*world.chain.current.governance, key_entry(signer("ada's second").public_key, 1)]
+    for draft in (
+        world.admitting(cards(tmp_path, giant=9)[0]),
+        world.draft(DirectoryChanges(governance_threshold=1)),
+        world.draft(DirectoryChanges(governance=second_key)),
+    ):
+        with pytest.raises(InvalidField):
+            draft.signed(world["ada"].signer)
+        # Nor does any home take it for its people to sign.
+        world.chain.offer(add_signature(draft.document, world["ada"].signer))
+    world["ada"].edit(party("ada", 7))
+    await world.rounds()
+    assert "ada would have 7 of 10 votes" in world["ada"].condition("Degraded")[1]
+    assert (world.members, world["bo"].waiting()) == (AT_FIRST, [])
+
+
+@pytest.mark.slow
+async def test_no_private_key_leaves_its_home(world: Shared) -> None:
+    world["ada"].edit(key_of("ada", generation=2), governance_of("ada", generation=2))
+    seeds = {one.seed for one in (*world["ada"].home.all_signers(), world["ada"].home.identity("ada-0"))}
+    texts = {CARD: world["ada"].card().text(), INVITATION: invitation_to(world.chain.current, world.pinned).text()}
+    words = [text.removeprefix(prefix).upper() for prefix, text in texts.items()]
+    sent = [base64.b32decode(word + "=" * (-len(word) % 8)) for word in words]
+    for _ in range(12):
+        await world.rounds(1)
+        seeds |= {one.seed for one in world["ada"].home.all_signers()}
+        sent += [path.read_bytes() for path in world["bo"].home.folder.rglob("*") if path.is_file()]
+        sent += world["ada"].home.unsigned().values()
+    assert len(seeds) == 5
+    assert any(world["ada"].signer.public_key in data for data in sent)
+    assert not [seed for seed in seeds for data in sent if seed in data or seed.hex().encode() in data]
+
+
+async def test_no_home_joins_under_another_genesis_than_it_was_given(world: Shared, tmp_path: Path) -> None:
+    check_shared(world.genesis, world_id="aurora", pinned=world.pinned)
+    with pytest.raises(HashMismatch):
+        check_shared(Shared(tmp_path / "again").genesis, world_id="aurora", pinned=world.pinned)
+    with pytest.raises(WrongWorld):
+        check_shared(world.genesis, world_id="borealis", pinned=world.pinned)
+    alone = Party(tmp_path / "alone", SharedChain(), party("alone"))
+    with pytest.raises(InvalidField, match="a party makes no genesis"):
+        alone.restart()
+
+
+async def test_no_world_that_one_party_founded_passes_for_nobodys(tmp_path: Path) -> None:
+    genesis = OneMachine(tmp_path, declared(own_world(4))).home.genesis()
+    with pytest.raises(InvalidField, match="belongs to one home"):
+        check_shared(genesis, world_id="aurora", pinned=genesis_hash(genesis))
+
+
+async def test_no_lease_of_a_home_counts_in_a_shared_world(world: Shared) -> None:
+    assert world.genesis.parameters.leaseless
+    assert [config.lease.kind for home in world.homes.values() for config in home.fleet.configs] == ["none"] * 4
+    parameters = dataclasses.replace(world.genesis.parameters, leaseless=False)
+    leased = dataclasses.replace(world.genesis, parameters=parameters, signatures=())
+    for home in world.homes.values():
+        leased = add_signature(leased, home.signer)
+    with pytest.raises(InvalidField, match="belongs to one home"):
+        check_shared(leased, world_id="aurora", pinned=genesis_hash(leased))
+
+
+# What homes do by themselves
+
+
+@pytest.mark.slow
+async def test_all_parties_rotate_all_their_keys_at_once_and_nobody_signs_by_hand(world: Shared) -> None:
+    for name, home in world.homes.items():
+        home.edit(key_of(name, generation=2, **AT_ONCE), governance_of(name, generation=2))
+    await world.rounds(40)
+    assert world.members == {f"{name}-0": [2] for name in FOUR}
+    assert governance_keys(world.chain.current) == {name: home.signer.key_id for name, home in world.homes.items()}
+    assert all(home.base.settled and not home.waiting() for home in world.homes.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["validator", "governance"])
+async def test_a_party_revokes_its_own_key_and_gets_another(world: Shared, kind: str) -> None:
+    home = world["bo"]
+    name, manifest = ("bo-0", key_of) if kind == "validator" else ("bo-governance", governance_of)
+    stolen = home.home.signers(name)[1].key_id
+    home.edit(manifest("bo", revoked=[{"keyId": stolen, "reason": "stolen", "at": "2001-01-01T00:00:00Z"}]))
+    await world.rounds(20)
+    assert [item.key_id for item in world.chain.current.revoked] == [stolen]
+    assert list(home.home.signers(name)) == [2]
+    assert all(home.base.settled for home in world.homes.values())
+
+
+def revoke(home: Party) -> str:
+    stolen = home.home.signers(f"{home.name}-0")[1].key_id
+    home.edit(key_of(home.name, revoked=[{"keyId": stolen}]))
+    return stolen
+
+
+@pytest.mark.slow
+async def test_parties_that_revoke_their_keys_at_once_keep_the_quorum(world: Shared) -> None:
+    stolen = [revoke(home) for home in world.homes.values()]
+    await world.rounds(30)
+    assert [item.key_id for item in world.chain.current.revoked] == sorted(stolen)
+    assert world.members == {name: [2] for name in AT_FIRST}
+
+
+@pytest.mark.slow
+async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_before_it_is_listed(world: Shared) -> None:
+    world["bo"].edit(key_of("bo", generation=2, **AT_ONCE))
+    first, keys = world["bo"].home.signers("bo-0")[1].key_id, [world[name].signer for name in ("ada", "bo", "cy")]
+    world["ada"].edit(governance_of("ada", generation=2))
+    await world.rounds(20)
+    statement = functools.reduce(add_signature, keys, Revocation("aurora", first, "stolen", world.now_ms, "bo-0", ()))
+    for name in AT_FIRST:
+        world.chain.revoked.setdefault(name, {})[first] = statement
+    # The home of ada alone has heard of it in time, and can still check it.
+    world["ada"].home.save_signed(Signed(revocations={first: statement}))
+    world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
+    await world.rounds()
+    assert world.members["ada-0"] == [2], "it proposes nothing that the others cannot check"
+    world["bo"].edit(key_of("bo", generation=2, revoked=[{"keyId": first}], **AT_ONCE))
+    await world.rounds()
+    assert [item.key_id for item in world.chain.current.revoked] == [first]
+
+
+@pytest.mark.slow
+async def test_what_a_person_has_signed_outlasts_a_revocation(world: Shared) -> None:
+    world["ada"].sign(world.removing("di"))
+    revoke(world["bo"])
+    await world.rounds(20)
+    for name in ("bo", "cy"):
+        world[name].sign(*world[name].waiting())
+    await world.rounds()
+    assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
+    assert [home.waiting() for home in world.homes.values()] == [[]] * 4
+
+
+@pytest.mark.slow
+async def test_a_party_moves_and_the_others_dial_it_there_also_after_a_restart(world: Shared) -> None:
+    world["cy"].edit(party("cy", port=4002))
+    await world.rounds()
+    assert address_of(find_member(world.chain.current, "cy-0")) == "cy.example:4002"
+    world["ada"].restart()
+    peers = read_peers(world["ada"].home.peers_file, own="")
+    assert [peer.addresses for peer in peers if peer.node_id == "cy-0"] == [("cy.example:4002",)]
+
+
+def hostile(world: Shared) -> dict[str, Any]:
+    """What ada may try to pass off as her own business."""
+    current, new = world.chain.current, key_entry(signer("new").public_key, 2)
+    ada, bo, *rest = current.members
+    theirs = governance_keys(current)["bo"]
+
+    def revoking(key_id: str) -> Revocation:
+        return Revocation("aurora", key_id, "", revoked_at_ms=world.now_ms, requester_id="ada", signatures=())
+
+    changes = {
+        "another's key": DirectoryChanges(members=with_keys(current, "bo-0", [new])),
+        "another's address": DirectoryChanges(members=[ada, labelled(bo, governance=theirs, address="a:1"), *rest]),
+        "more weight": DirectoryChanges(members=[dataclasses.replace(ada, weight=2), bo, *rest]),
+        "the threshold": DirectoryChanges(governance_threshold=2),
+        "the fault model": DirectoryChanges(fault_model="Crash"),
+        "another's governance key as hers": DirectoryChanges(
+            members=with_keys(current, "ada-0", [*ada.keys, *(k for k in current.governance if k.key_id == theirs)])
+        ),
+    }
+    own = world.draft(DirectoryChanges(members=with_keys(current, "ada-0", [*ada.keys, new]))).document
+    return {name: world.draft(change).document for name, change in changes.items()} | {
+        "a delay": dataclasses.replace(own, activation_delay=1024),
+        "a removal": world.removing("bo").document,
+        "the revocation of another's key": revoking(bo.keys[0].key_id),
+        "the revocation of a key to come": revoking(new.key_id),
+    }
+
+
+@pytest.mark.slow
+async def test_homes_sign_nothing_by_themselves_that_concerns_more_than_who_asks(world: Shared) -> None:
+    tried = hostile(world)
+    for document in tried.values():
+        world.chain.offer(add_signature(document, world["ada"].signer))
+    await world.rounds(3)
+    signed = {name: len(world.chain.board[document][0].signatures) for name, document in tried.items()}
+    assert signed == dict.fromkeys(signed, 1)
+    assert world["bo"].waiting()
+    assert world["bo"].condition("Degraded")[0] == "AsExpected"
+    world.chain.silent.add("ada-0")
+    await world.rounds(6)
+    assert not world["bo"].waiting(), "nobody offers them any more"
+
+
+@pytest.mark.slow
+async def test_a_paused_home_signs_nothing(world: Shared) -> None:
+    for name in ("cy", "di"):
+        world[name].edit(party(name, paused=True))
+    world["ada"].edit(key_of("ada", generation=2))
+    await world.rounds()
+    assert world.members == AT_FIRST
+    assert "1 more of" in world["ada"].condition("Progressing")[1]
+
+
+# What people decide
+
+
+async def test_each_document_that_waits_is_told_with_the_command_that_signs_it(world: Shared) -> None:
+    drafts = {"ada": world.removing("di"), "bo": world.removing("ada")}
+    for name, draft in drafts.items():
+        world[name].sign(draft)
+    await world.rounds(2)
+    told = world["cy"].condition("Progressing")[1].split("; ")
+    for draft, other in itertools.permutations(drafts.values()):
+        (says,) = [part for part in told if part.endswith(draft.file_name)]
+        assert (says.count("waits for signatures"), other.file_name in says) == (1, False)
+
+
+async def test_a_document_stays_to_be_signed_while_the_node_does_not_say_which_ones_wait(
+    world: Shared, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def silent(_self: SharedClient) -> None:
+        raise TimedOut("no answer")
+
+    world["ada"].sign(world.removing("di"))
+    await world.rounds(2)
+    (draft,) = world["bo"].waiting()
+    monkeypatch.setattr(SharedClient, "drafts", silent)
+    world["bo"].restart()
+    await world.rounds(2)
+    assert world["bo"].waiting() == [draft]
+
+
+async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_others_afterwards(
+    world: Shared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    draft, file = world.removing("di").signed(world["ada"].signer), tmp_path / "remove.cbor"
+    file.write_bytes(draft.encode())
+    monkeypatch.setattr(signing, "folder_behind", lambda _gateway: world["ada"].home.folder)
+    monkeypatch.setattr(signing, "GatewayClient", lambda _at: nullcontext(SharedClient("ada-0", world.chain)))
+    world.chain.behind.update(AT_FIRST)
+    done = await asyncio.to_thread(CliRunner().invoke, app, ["governance", "submit", str(file)])
+    assert done.exit_code == 0, done.output
+    await world.rounds(6)
+    world.chain.behind.clear()
+    await world.rounds(2)
+    assert [one.document for one in world["bo"].waiting()] == [draft.document]
+
+
+async def test_people_are_told_once_who_has_to_sign_and_not_to_sign_again(world: Shared) -> None:
+    draft = world.admitting(world.join("eve").card())
+    assert draft.missing() == "3 more of ada, bo, cy, di must sign; eve signs by joining"
+    world["ada"].sign(draft)
+    await world.rounds(2)
+    assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
+
+
+@pytest.mark.slow
+async def test_a_party_that_was_removed_is_told_so(world: Shared) -> None:
+    draft = world.removing("di")
+    for name in ("ada", "bo", "cy"):
+        world[name].sign(draft)
+    await world.rounds()
+    assert "the others have removed this party" in world["di"].condition("Progressing")[1]
+
+
+@pytest.mark.slow
+async def test_a_newcomer_counts_when_the_threshold_has_signed_and_it_is_in_step(world: Shared) -> None:
+    eve = world.join("eve")
+    world.chain.behind.add("eve-0")
+    world["ada"].sign(world.admitting(eve.card()))
+    for name in ("bo", "cy"):
+        await world.rounds(2)
+        assert "governance sign" in world[name].condition("Progressing")[1]
+        world[name].sign(*world[name].waiting())
+    await world.rounds()
+    assert world.members == AT_FIRST
+    assert eve.condition("Progressing")[0] == "NotAdmitted"
+    world.chain.behind.clear()
+    await world.rounds()
+    assert world.members == AT_FIRST | {"eve-0": [1]}
+    assert all(home.base.settled and home.base.voting == 5 for home in world.homes.values())
+
+
+@pytest.mark.slow
+async def test_what_people_have_signed_outlasts_rotations_and_who_is_to_leave_cannot_void_it(world: Shared) -> None:
+    world["ada"].sign(world.removing("di"))
+    world["di"].edit(key_of("di", generation=2, **AT_ONCE))
+    world["ada"].edit(governance_of("ada", generation=2))
+    await world.rounds(20)
+    assert world.members["di-0"] == [2]
+    world["bo"].sign(*world["bo"].waiting())
+    await world.rounds(2)
+    world["di"].edit(key_of("di", generation=3, **AT_ONCE))
+    await world.rounds()
+    assert world.members["di-0"] == [2]
+    world["cy"].sign(next(draft for draft in world["cy"].waiting() if len(draft.document.members) == 3))
+    await world.rounds()
+    assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
+    assert world["di"].condition("Progressing")[0] == "NotAdmitted"
+    assert "take in a fourth party" in world["ada"].condition("FaultTolerant")[1]
+
+
+@pytest.mark.slow
+async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own_signature(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = Shared(tmp_path, (*FOUR, "eve"))
+    monkeypatch.setattr(driver, "unix_ms", lambda: world.now_ms)
+    await world.rounds(1)
+    world["ada"].sign(world.removing("eve"))
+    await world.rounds(2)
+    # Three homes sign her rotation as her own business, and she hands it in without her old key.
+    new, current = signer("eve's next"), world.chain.current
+    members = [*current.members[:4], labelled(current.members[4], governance=new.key_id, address="")]
+    keys = [*without(current, ["eve"]).governance, key_entry(new.public_key, 2)]
+    rotation = world.draft(DirectoryChanges(members=members, governance=keys)).document
+    for one in (new, *(world[name].signer for name in FOUR[1:])):
+        rotation = add_signature(rotation, one)
+    world.chain.submit(rotation)
+    await world.rounds(3)
+    assert world.chain.current.epoch == 2
+    assert [len(draft.document.members) for draft in world["bo"].waiting()] == [4]
+
+
+@pytest.mark.slow
+async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> None:
+    admission = world.admitting(world.join("eve").card())
+    for make in (lambda: admission, lambda: world.removing("eve")):
+        draft = make()
+        for name in FOUR:
+            world[name].sign(draft)
+        await world.rounds()
+    for name in FOUR:
+        world[name].sign(admission)  # the same bytes as then, which whoever writes to the folder may have kept
+    await world.rounds()
+    assert (world.members, len(world.chain.directories)) == (AT_FIRST, 3)
+
+
+def replacing(world: Shared, card: Any, *also: str) -> Any:
+    rest = without(world.chain.current, [card.party, *also])
+    members, keys = [*rest.members, *card.members], [*rest.governance, card.governance]
+    return world.draft(DirectoryChanges(members=members, governance=keys))
+
+
+@pytest.mark.slow
+async def test_a_party_is_replaced_although_the_thief_of_its_key_goes_on_rotating(world: Shared) -> None:
+    new = world.join("new", party("di"))
+    world["ada"].sign(replacing(world, new.card()))
+    world["di"].edit(key_of("di", generation=2, **AT_ONCE))
+    await world.rounds()
+    for name in ("bo", "cy"):
+        world[name].sign(*(draft for draft in world[name].waiting() if draft.may_sign(new.signer.key_id)))
+    await world.rounds()
+    assert governance_keys(world.chain.current)["di"] == new.signer.key_id
+    new.edit(governance_of("di", generation=2))
+    await world.rounds()
+    assert new.base.settled
+    assert not world["ada"].waiting(), "it is done, and not carried over once more"
+
+
+@pytest.mark.slow
+async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = Shared(tmp_path, ("ada", "bo", "cy"))
+    monkeypatch.setattr(driver, "unix_ms", lambda: world.now_ms)
+    await world.rounds(2)
+    new = world.join("new", party("cy"))
+    world["ada"].sign(replacing(world, new.card(), "bo"))
+    await world.rounds(3)
+    honest = replacing(world, new.card())
+    for name in ("ada", "bo"):
+        world[name].sign(honest)
+    await world.rounds()
+    assert governance_keys(world.chain.current)["cy"] == new.signer.key_id
+    assert list(world.members) == ["ada-0", "bo-0", "cy-0"]
+    assert not new.waiting()
+
+
+@pytest.mark.slow
+async def test_a_change_of_weight_that_outlasts_a_rotation_brings_no_old_key_back(world: Shared) -> None:
+    ada, *rest = world.chain.current.members
+    world["bo"].sign(world.draft(DirectoryChanges(members=[dataclasses.replace(ada, weight=2), *rest])))
+    world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
+    await world.rounds()
+    (draft,) = world["cy"].waiting()
+    assert draft.document.members[0] == dataclasses.replace(world.chain.current.members[0], weight=2)
+    assert world.members["ada-0"] == [2]
+
+
+@pytest.mark.slow
+async def test_a_document_that_too_few_sign_expires(world: Shared) -> None:
+    world["ada"].sign(world.removing("di"))
+    await world.rounds()
+    assert all(len(home.waiting()) == 1 for home in world.homes.values())
+    world.now_ms += WAITS_MS
+    await world.rounds(2)
+    assert not any(home.waiting() for home in world.homes.values())
+
+
+@pytest.mark.slow
+async def test_another_validator_of_a_party_is_for_people_and_holds_up_no_rotation(world: Shared) -> None:
+    world["ada"].edit(party("ada", 2), key_of("ada", generation=2, **AT_ONCE))
+    await world.rounds(20)
+    assert world.members == AT_FIRST | {"ada-0": [2]}
+    for name in ("bo", "cy"):
+        world[name].sign(*world[name].waiting())
+    await world.rounds()
+    assert world.members == AT_FIRST | {"ada-0": [2], "ada-1": [1]}
+
+
+# Status and rolls
+
+
+async def test_the_status_speaks_of_the_quorum_of_all(world: Shared) -> None:
+    ada = world["ada"]
+    world.chain.silent.add("di-0")
+    await world.rounds(2)
+    assert (ada.base.phase, ada.base.voting, ada.base.problems) == ("Running", 3, ())
+    assert ada.condition("FaultTolerant")[0] == "OthersAway"
+    assert [(item.party, item.phase) for item in ada.base.others] == [
+        ("bo", "Voting"),
+        ("cy", "Voting"),
+        ("di", "Away"),
+    ]
+    world.chain.silent.add("cy-0")
+    await world.rounds(2)
+    assert ada.condition("QuorumAvailable")[0] == "QuorumLost"
+    assert "away: cy-0, di-0" in ada.condition("QuorumAvailable")[1]
+
+
+async def test_of_a_node_of_an_earlier_release_its_connections_tell_who_is_there(world: Shared) -> None:
+    directory = world.chain.current
+    earlier = NodeStatus(sync_state=IN_SYNC, connected_peers=(directory.members[1].peer_id, "a stranger"))
+    assert in_step([earlier], directory) == ["bo-0"]
+    assert (
+        in_step([dataclasses.replace(earlier, members=(MemberSeen(node_id="bo-0", connected=True),))], directory) == []
+    )
+
+
+@pytest.mark.slow
+async def test_a_validator_starts_anew_in_its_turn_and_not_while_another_is_away(world: Shared) -> None:
+    ada, round_ms = world["ada"], 4 * PARTY_TURN_MS
+    world.now_ms += round_ms - world.now_ms % round_ms
+    world.chain.silent.add("di-0")
+    ada.edit(party("ada", mempool={"maxActions": 5000}))
+    await world.rounds(3)
+    assert any("the quorum needs ada-0" in note for note in ada.base.notes)
+    world.chain.silent.clear()
+    world.now_ms += PARTY_TURN_MS
+    await world.rounds(3)
+    assert (ada.fleet.history, ada.base.settled) == (["start ada-0"], False)
+    world.now_ms += 3 * PARTY_TURN_MS
+    await world.rounds(3)
+    assert ada.fleet.history == ["start ada-0", "stop ada-0", "start ada-0"]
+
+
+@pytest.mark.slow
+async def test_two_parties_never_begin_within_half_a_minute_however_their_clocks_differ(world: Shared) -> None:
+    present, directory = list(AT_FIRST), world.chain.current
+    seconds = range(2 * 4 * PARTY_TURN_MS // 1000)
+    begins = {
+        name: [at for at in seconds if wait_for_others(directory, name, present=present, now_ms=at * 1000) is None]
+        for name in present
+    }
+    assert all(begins.values())
+    apart = [abs(one - other) for a in present for b in present if a < b for one in begins[a] for other in begins[b]]
+    assert min(apart) >= 60 + 30

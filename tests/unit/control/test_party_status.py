@@ -1,0 +1,71 @@
+"""The status of a party names the parties that are away, a wrong clock, and the proposals that wait."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+import pytest
+
+from agentworld_client.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
+from agentworld_core.consensus.status import ProgressVerdict
+from agentworld_node.supervisor.status import WorldState
+from tests.unit.control.parties import Party, Shared
+from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
+
+
+async def status_with(party: Party, **fields: Any) -> WorldState:
+    """Return the state of a party whose node reports these fields."""
+    report = type(party.poller)._report
+    party.poller._report = lambda *arguments: dataclasses.replace(report(party.poller, *arguments), **fields)
+    return await party.passes(2)
+
+
+async def test_without_a_quorum_one_note_names_the_parties_that_are_away(world: Shared) -> None:
+    keys = world["ada"].base.keys
+    world.chain.silent.update(("cy-0", "di-0"))
+    stalled = ProgressVerdict(state="NoQuorum", message="2 of 4 validators are in touch", stalled=True)
+    state = await status_with(world["ada"], sync_state=LAGGING, sync_reason=NOT_COMPARED, progress=stalled)
+    (note,) = state.notes
+    assert note.startswith("QuorumLost: 2 of 4 votes can be given and 3 are needed; away: cy-0, di-0. ")
+    assert (state.phase, state.voting, state.problems) == ("NoQuorum", 2, ())
+    assert [member.phase for member in (*state.nodes, *state.others)] == ["Waiting", "Waiting", "Away", "Away"]
+    assert state.keys == keys != ()
+    assert world["ada"].condition("Degraded")[0] == "QuorumLost"
+
+
+@pytest.mark.parametrize(
+    ("offsets_s", "expected", "kind"),
+    [
+        ((-600, -600, -600), "this machine's clock is 10 minutes ahead of bo-0, cy-0, di-0", "Degraded"),
+        ((0, 0, -600), "the clock of di-0 is 10 minutes behind ada-0, bo-0, cy-0", "FaultTolerant"),
+    ],
+)
+async def test_a_wrong_clock_is_a_note(world: Shared, offsets_s: tuple[int, ...], expected: str, kind: str) -> None:
+    members = tuple(
+        MemberSeen(node_id=name, connected=True, in_step=True, clock_offset_ms=1000 * seconds)
+        for name, seconds in zip(("bo-0", "cy-0", "di-0"), offsets_s, strict=True)
+    )
+    state = await status_with(world["ada"], members=members)
+    assert state.notes == (f"ClocksDiffer: {expected}; synchronize the clocks (NTP)",)
+    assert (world["ada"].condition(kind)[0], state.settled) == ("ClocksDiffer", True)
+
+
+@pytest.mark.parametrize(
+    ("proposal_state", "signers", "expected"),
+    [
+        ("shadowed", ["bo"], "`agentworld proposal show 7`, then `agentworld proposal approve 7`"),
+        ("shadowed", ["ada", "bo"], "approval of 1 of cy, di. This party has signed it"),
+        ("proposed", ["bo"], "`agentworld proposal shadow 7`"),
+        ("approved", ["bo", "cy", "di"], "`agentworld proposal apply 7`"),
+    ],
+)
+async def test_an_open_proposal_is_a_note_with_the_next_command(
+    world: Shared, proposal_state: str, signers: list[str], expected: str
+) -> None:
+    proposal = OpenProposal(number=7, state=proposal_state, key_ids=tuple(world[n].signer.key_id for n in signers))
+    state = await status_with(world["ada"], open_proposals=(proposal,))
+    (note,) = state.notes
+    assert note.startswith("ProposalOpen: proposal 7 ")
+    assert note.endswith(expected)
+    assert state.settled

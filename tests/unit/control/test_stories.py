@@ -1,0 +1,390 @@
+"""What the membership driver does for a world, in memory; some stories on each real home too, which shows its wiring.
+
+Each decision by itself is in ``tests/unit/core``, and what only one home has, such as conditions or files, in
+``tests/unit/operator`` and ``tests/unit/node/supervisor``.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_client.errors import GatewayError
+from agentworld_control.backend import Signed
+from agentworld_core.errors import StateMismatch
+from agentworld_core.membership.directory import (
+    DirectoryChanges,
+    check_first_directory,
+    check_next_directory,
+    directory_hash,
+    key_entry,
+    next_directory,
+)
+from agentworld_core.messages import Revocation
+from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
+from agentworld_core.signing import Ed25519Signer, add_signature
+from agentworld_node.supervisor import reconciler as driver
+from tests.effort import few_of
+from tests.unit.control.homes import Home, InMemory, Killed, OnKubernetes, OnOneMachine
+from tests.unit.core.membership.worlds import signer
+from tests.unit.node.supervisor.fakes import governance, key, world
+
+HOUR_MS = 3_600_000
+HOURLY: dict[str, Any] = {"rotation": {"overlap": "1h"}}
+CRASH: dict[str, Any] = {"consensus": {"faultModel": "Crash"}}
+GOVERNANCE = "aurora-governance"
+
+
+@pytest.fixture
+def home(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
+    where = getattr(request, "param", "memory")
+    found = {"memory": InMemory, "machine": lambda: OnOneMachine(tmp_path), "Kubernetes": OnKubernetes}[where]()
+    monkeypatch.setattr(driver, "unix_ms", lambda: found.now_ms)
+    return found
+
+
+everywhere = pytest.mark.parametrize("home", few_of(["memory", "machine", "Kubernetes"]), indirect=True)
+
+
+def states(home: Home, name: str = "aurora-0") -> dict[int, str]:
+    """The stage of each generation of a key."""
+    assert home.seen.plan is not None
+    return {entry.generation: state.value for entry, state in home.seen.plan.rotations[name].keys}
+
+
+def trusted(home: Home) -> dict[str, list[int]]:
+    """The generations that the directory in force trusts, by member."""
+    return {member.member_id: [key.generation for key in member.keys] for member in home.directories[-1].members}
+
+
+def governing(home: Home) -> list[list[int]]:
+    """The generations of the governance keys of each epoch."""
+    return [sorted(key.generation for key in item.governance) for item in home.directories]
+
+
+def check(home: Home) -> None:
+    """Each epoch follows from the one before it."""
+    check_first_directory(home.directories[0])
+    for before, after in zip(home.directories, home.directories[1:], strict=False):
+        check_next_directory(before, after)
+
+
+def revoked(*key_ids: str) -> list[dict[str, str]]:
+    return [{"keyId": key_id, "reason": "stolen"} for key_id in key_ids]
+
+
+# Rotation
+
+
+@everywhere
+async def test_a_key_is_rotated_by_a_person_and_by_the_clock(home: Home) -> None:
+    spec: dict[str, Any] = {"rotation": {"overlap": "1h", "interval": "48h"}}
+    await home.begin(world(4), key(**spec))
+    home.edit(key(generation=2, **spec))
+    await home.settle()
+    assert (states(home), trusted(home)["aurora-0"]) == ({1: "Retiring", 2: "Active"}, [1, 2])
+    home.now_ms += HOUR_MS
+    await home.settle()
+    assert (states(home), trusted(home)["aurora-0"]) == ({1: "Retired", 2: "Active"}, [2])
+    home.now_ms += 48 * HOUR_MS
+    await home.settle()
+    assert trusted(home)["aurora-0"] == [2, 3]
+    home.edit(key(generation=3, **spec))
+    await home.settle()
+    assert trusted(home)["aurora-0"] == [2, 3, 4], "the clock has not swallowed the wish"
+    check(home)
+
+
+@everywhere
+async def test_an_old_governance_key_ends_with_the_epoch_that_brings_the_new_one(home: Home) -> None:
+    await home.begin(world(1), governance(**HOURLY))
+    home.edit(governance(generation=2, **HOURLY))
+    await home.settle()
+    assert states(home, GOVERNANCE) == {1: "Retired", 2: "Active"}
+    assert governing(home) == [[1], [2]], "both together would be two signatures of one person"
+    assert [len(item.signatures) for item in home.directories] == [1, 2]
+    home.edit(key(generation=2))
+    await home.settle()
+    assert states(home)[2] == "Active", "the new key signs alone"
+    check(home)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+async def test_two_keys_of_one_person_in_force_become_one_with_the_next_epoch(home: InMemory, replicas: int) -> None:
+    """Earlier releases let both govern for a while."""
+    await home.begin(world(1), governance())
+    home.edit(governance(generation=2), world(replicas))
+    await home.once()
+    await home.once()
+    (first,), made = home.directories, home.store.signers(GOVERNANCE)
+    both = DirectoryChanges(governance=[key_entry(one.public_key, number) for number, one in made.items()])
+    home.directories.append(
+        functools.reduce(add_signature, made.values(), next_directory(first, both, now_ms=home.now_ms))
+    )
+    home.store.entries["signed",] = Signed()
+    home.chain.waiting = home.chain.announced = None
+    await home.settle()
+    assert governing(home) == [[1], [1, 2], [2]]
+    assert len(trusted(home)) == replicas
+    check(home)
+
+
+# Members and rules
+
+
+@everywhere
+async def test_a_validator_joins_once_it_has_caught_up_and_may_come_back(home: Home) -> None:
+    await home.begin(world(4))
+    home.behind.add("aurora-4")
+    home.edit(world(5))
+    await home.settle()
+    assert len(trusted(home)) == 4
+    home.behind.clear()
+    for replicas in (5, 4, 5):
+        home.edit(world(replicas))
+        await home.settle()
+        assert [*trusted(home)] == [f"aurora-{n}" for n in range(replicas)]
+    check(home)
+
+
+async def test_the_fault_model_stays_while_those_who_are_there_could_not_decide_under_another(home: Home) -> None:
+    await home.begin(world(3, **CRASH))
+    home.away.add("aurora-1")
+    home.edit(world(3, consensus={"faultModel": "Byzantine"}))
+    await home.settle()
+    refused = home.seen.plan.members
+    assert (len(home.directories), refused.reason, refused.what) == (1, "OthersAway", "may not change")
+    home.away.clear()
+    await home.settle()
+    assert home.directories[-1].fault_model == "Byzantine"
+
+
+async def test_whoever_replaces_a_person_of_governance_comes_as_that_person_goes(home: Home) -> None:
+    await home.begin(world(4), governance())
+    home.edit(governance("root"), world(4, governance={"keys": [GOVERNANCE, "root"], "threshold": 2}, **CRASH))
+    await home.settle()
+    current = home.directories[-1]
+    assert (current.fault_model, len(current.governance), current.governance_threshold) == ("Crash", 2, 2)
+    home.edit(governance("late"), world(4, governance={"keys": ["root", "late"], "threshold": 2}))
+    await home.settle()
+    wanted = {home.seen.active[name] for name in ("root", "late")}
+    assert {entry.key_id for entry in home.directories[-1].governance} == wanted
+    assert {len(item.governance) for item in home.directories[1:]} == {2}, "never three, of whom two must sign"
+    check(home)
+
+
+# Revocation
+
+
+@everywhere
+async def test_a_revoked_key_is_replaced_at_once_and_whoever_was_away_hears_of_it(home: Home) -> None:
+    await home.begin(world(7))
+    stolen = home.seen.active["aurora-1"]
+    home.away.add("aurora-3")
+    home.edit(key("aurora-1", "aurora-1", revoked=revoked(stolen)))
+    await home.once()
+    assert [stolen in home.revoked(f"aurora-{n}") for n in range(4)] == [True, True, True, False]
+    await home.settle()
+    assert (states(home, "aurora-1"), trusted(home)["aurora-1"]) == ({1: "Revoked", 2: "Active"}, [2])
+    assert [entry.key_id for entry in home.directories[-1].revoked] == [stolen]
+    home.away.clear()
+    await home.settle()
+    assert stolen in home.revoked("aurora-3")
+    check(home)
+
+
+@everywhere
+async def test_a_revocation_that_governance_gave_to_one_node_reaches_all_and_no_node_is_believed(home: Home) -> None:
+    ada = Ed25519Signer(b"a" * 32)
+    rules = {"keys": [GOVERNANCE, "ada"]}
+    await home.begin(world(4, governance=rules), governance(), governance("ada", publicKey=ada.public_key.hex()))
+    stolen = home.seen.active["aurora-1"]
+    statement = Revocation(
+        world_id="aurora", key_id=stolen, reason="", revoked_at_ms=1, requester_id="ada", signatures=()
+    )
+    forged = add_signature(dataclasses.replace(statement, key_id="f" * 32), Ed25519Signer(b"x" * 32))
+    home.revoked("aurora-3").update({stolen: add_signature(statement, ada), forged.key_id: forged})
+    await home.settle()
+    assert [*home.revoked("aurora-0")] == [stolen]
+    assert states(home, "aurora-1") == {1: "Revoked", 2: "Active"}
+
+
+async def test_several_keys_that_are_revoked_at_once_are_all_replaced(home: Home) -> None:
+    await home.begin(world(7))
+    stolen = [home.seen.active[f"aurora-{n}"] for n in (1, 2)]
+    home.edit(key("aurora-1", "aurora-1", revoked=revoked(*stolen)))
+    await home.settle()
+    assert sorted(entry.key_id for entry in home.directories[-1].revoked) == sorted(stolen)
+    assert trusted(home)["aurora-1"] == trusted(home)["aurora-2"] == [2]
+
+
+async def test_a_key_without_which_nothing_is_decided_is_replaced_before_it_is_revoked(home: Home) -> None:
+    await home.begin(world(1))
+    stolen = home.seen.active["aurora-0"]
+    home.edit(key(revoked=revoked(stolen)))
+    await home.once()
+    assert (home.seen.revocations.replace_first, home.revoked("aurora-0")) == ((stolen,), {})
+    await home.settle()
+    assert [*home.revoked("aurora-0")] == [stolen]
+    assert states(home) == {1: "Revoked", 2: "Active"}
+
+
+async def test_a_key_that_is_needed_while_another_validator_is_away_is_replaced_first(home: Home) -> None:
+    await home.begin(world(4))
+    stolen = home.seen.active["aurora-1"]
+    home.away.add("aurora-3")
+    home.edit(key("aurora-1", "aurora-1", revoked=revoked(stolen)))
+    await home.settle()
+    assert (states(home, "aurora-1"), trusted(home)["aurora-1"]) == ({1: "Revoked", 2: "Active"}, [2])
+    assert stolen in home.revoked("aurora-0")
+
+
+async def test_a_thousand_revoked_keys_reach_the_nodes_in_portions_and_ids_of_nobody_never(home: InMemory) -> None:
+    await home.begin(world(4))
+    made = [signer(f"old {number}") for number in range(150)]
+    for number, one in enumerate(made, 2):
+        home.store.entries["key", "aurora-0", number - 1000] = (key_entry(one.public_key, number - 1000), 1)
+    ids = [one.key_id for one in made]
+    home.edit(key(revoked=revoked(*ids, "f" * 32)))
+    sizes = []
+    while len(home.revoked("aurora-3")) < len(ids):
+        await home.once()
+        sizes.append(len(home.revoked("aurora-3")))
+    assert sizes == [64, 128, 150]
+    await home.settle()
+    assert sorted(entry.key_id for entry in home.directories[-1].revoked) == sorted(ids)
+    assert home.seen.revocations.unknown == ("f" * 32,)
+
+
+async def test_a_key_revoked_before_its_validator_joined_is_replaced_and_stops_nothing_else(home: Home) -> None:
+    await home.begin(world(4))
+    home.behind.add("aurora-4")
+    home.edit(world(5))
+    await home.settle()
+    home.edit(key("aurora-4", "aurora-4", revoked=revoked(home.seen.active["aurora-4"])), key(generation=2))
+    await home.settle()
+    assert states(home)[2] == "Active", "other keys are rotated"
+    home.behind.clear()
+    await home.settle()
+    assert (states(home, "aurora-4"), trusted(home)["aurora-4"]) == ({1: "Revoked", 2: "Active"}, [2])
+
+
+async def test_the_last_governance_key_is_revoked_when_there_is_another_or_when_forced(home: Home) -> None:
+    await home.begin(world(4), governance())
+    first = home.seen.active[GOVERNANCE]
+    home.edit(governance(revoked=revoked(first)))
+    await home.settle()
+    assert "raise spec.generation of the governance key first" in home.seen.revocations.refused[first]
+    assert not home.revoked("aurora-0")
+    home.edit(governance(revoked=revoked(first), generation=2))
+    await home.settle()
+    assert states(home, GOVERNANCE) == {1: "Revoked", 2: "Active"}
+    last = home.seen.active[GOVERNANCE]
+    home.edit(governance(revoked=revoked(first, last), generation=2, annotations={FORCE_REVOKE: "true"}))
+    await home.once()
+    assert last in home.revoked("aurora-0")
+
+
+async def test_a_revoked_governance_key_signs_only_where_the_others_are_too_few(home: Home) -> None:
+    await home.begin(world(4, governance={"keys": ["one", "two"]}), governance("one"), governance("two"))
+    stolen, other = (home.seen.active[name] for name in ("one", "two"))
+    home.edit(governance("one", revoked=revoked(stolen)))
+    await home.settle()
+    listed = next(item for item in home.directories if item.revoked)
+    assert [item.key_id for item in home.revoked("aurora-0")[stolen].signatures] == [other]
+    assert stolen not in [item.key_id for item in listed.signatures]
+
+
+# Directories on their way
+
+
+async def test_a_directory_that_all_refuse_for_good_is_not_offered_again_for_a_while(home: Home) -> None:
+    await home.begin(world(4))
+    home.chain.refuses = StateMismatch("is not what follows")
+    home.edit(key(generation=2))
+    await home.passes(8)
+    assert (len(home.chain.offered), home.seen.refused_directory is None) == (4, False), "once to each node"
+    home.chain.refuses = None
+    home.now_ms += 10_000
+    await home.settle()
+    assert states(home)[2] == "Active"
+
+
+async def test_a_directory_that_nodes_fail_to_take_is_submitted_again(home: Home) -> None:
+    await home.begin(world(4))
+    home.chain.refuses = GatewayError({"code": "internal", "message": "the disk is full"}, status=500)
+    home.edit(key(generation=2))
+    await home.passes(4)
+    waiting = home.seen.pending
+    home.chain.refuses = None
+    await home.settle()
+    assert home.directories[1] == waiting
+
+
+@everywhere
+async def test_a_directory_that_waits_is_submitted_again_as_it_was_whatever_is_wished_for_since(home: Home) -> None:
+    await home.begin(world(4))
+    home.behind |= {"aurora-1", "aurora-2"}
+    home.edit(key(generation=2))
+    await home.passes(4)
+    waiting = home.seen.pending
+    assert (waiting is None, len(home.directories)) == (False, 1)
+    home.restart()
+    home.edit(world(4, **CRASH))
+    await home.passes(2)
+    home.behind.clear()
+    await home.settle()
+    assert home.directories[1] == waiting, "no epoch gets a second document"
+
+
+async def test_no_other_is_signed_for_an_epoch_that_a_block_has_announced(home: Home) -> None:
+    await home.begin(world(4))
+    home.edit(key(generation=2))
+    while home.chain.announced is None:
+        await home.once()
+    del home.store.entries["signed",]
+    home.restart()
+    await home.once()
+    assert home.seen.pending is None
+
+
+# Killed anywhere
+
+EDITS: dict[str, tuple[int, dict[str, Any]]] = {
+    "rotation": (2, key(generation=2, **HOURLY)),
+    "governance": (1, governance(generation=2, **HOURLY)),
+    "growth": (1, world(2)),
+    "shrinking": (2, world(1, annotations={FORCE_REMOVE: "true"})),
+    "revocation": (2, key(revoked=revoked(signer("aurora-1 1").key_id))),
+}
+"""How many validators there are, and what is applied then."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit", few_of(EDITS, 2))
+async def test_killed_before_or_after_any_write_it_arrives_at_the_same(edit: str) -> None:
+    async def outcome(killed_at: float) -> tuple[Any, int]:
+        home = InMemory()
+        await home.begin(world(EDITS[edit][0]))
+        begun = home.store.writes
+        home.store.killed_at = begun + killed_at
+        home.edit(EDITS[edit][1])
+        for _ in range(2):
+            try:
+                await home.settle()
+            except Killed:
+                home.restart()
+                await home.settle()
+            home.now_ms += HOUR_MS
+        check(home)
+        assert len({*map(directory_hash, home.chain.offered)}) == len(home.directories) - 1, "one document for an epoch"
+        return (states(home), states(home, GOVERNANCE), trusted(home), len(home.directories)), home.store.writes - begun
+
+    undisturbed, writes = await outcome(0)
+    assert writes > 1
+    for number in range(2, 2 * writes + 2):
+        assert (await outcome(number / 2))[0] == undisturbed, f"killed at write {number / 2}"

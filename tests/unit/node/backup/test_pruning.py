@@ -1,0 +1,407 @@
+"""A storage node prunes blocks that it has verified in the bucket, and serves them from there."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import obstore
+import pytest
+from obstore.store import MemoryStore
+
+from agentworld_client.bucket import layout as bucket_pages
+from agentworld_client.bucket import source as bucket_source
+from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_core.manifests.fields import as_manifest
+from agentworld_core.manifests.world_spec import ObjectStoreSpec
+from agentworld_core.messages import BlockBundle
+from agentworld_node.backup import index as bucket_index
+from agentworld_node.backup import pruned_history, pruning
+from agentworld_node.backup import uploader as bucket
+from agentworld_node.maintenance.check import check
+from agentworld_node.storage.errors import HistoryMissing
+from agentworld_node.sync import bucket_fallback as last_copy
+from agentworld_node.sync.backfill import History
+from agentworld_node.sync.snapshot_recovery import regain_snapshot
+from tests.unit.node.backup.test_uploader import SPEC, write_key
+from tests.unit.node.material import agent, registrations
+from tests.unit.node.running import MemoryWorld, RunningNode, eventually, get
+from tests.unit.node.storage.damage import lose_blob
+
+pytestmark = pytest.mark.real_time
+
+PAGE = 4
+OTHER_SPEC = dataclasses.replace(SPEC, prefix="other")
+
+
+def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (bucket_pages, bucket_source, bucket_index, bucket, pruning):
+        monkeypatch.setattr(module, "PAGE", PAGE)
+
+
+class PruningWorld:
+    """One validator with a snapshot every three blocks, of which it retains one, and a bucket in memory."""
+
+    def __init__(self, world: MemoryWorld, store: MemoryStore):
+        self.world = world
+        self.store = store
+        self.bundles: list[BlockBundle] = []
+        (self.agent,), (self.registration,) = registrations(1)
+
+    @property
+    def validator(self) -> RunningNode:
+        return self.world.nodes["v0"]
+
+    def configure(self, spec: ObjectStoreSpec | None = SPEC, *, prune: bool = True, **settings: Any) -> None:
+        storage = {} if spec is None else {"objectStore": as_manifest(spec), "pruneToBucket": prune}
+        folder = str(self.world.material.folder)
+        self.world.material.write_settings({"storage": storage, "secretsFolder": folder, **settings})
+        for running in self.world.nodes.values():
+            running.node.settings_file.reload()
+
+    async def start(self, name: str, **changes: Any) -> RunningNode:
+        return (await self.world.start(name, retain_snapshots=1, **changes))[0]
+
+    async def grow(self, height: int) -> None:
+        ledger = self.validator.node.ledger
+        while ledger.height < height:
+            action = self.agent.act("agent.move", {"to": [ledger.height, 0]}) if ledger.height else self.registration
+            await self.world.commit("v0", [action])
+            await ledger.settle()
+            self.bundles += filter(None, [ledger.bundle(ledger.height)])
+
+    async def pruned_through(self, height: int, name: str = "v0") -> None:
+        node = self.world.nodes[name].node
+        await eventually(lambda: node.pruned.height == height, what=f"{name} has pruned up to block {height}")
+
+    async def uploaded(self) -> None:
+        node = self.validator.node
+        await eventually(lambda: node.bucket.uploaded_height == node.ledger.height, what="all blocks are uploaded")
+
+    async def problem(self, text: str) -> None:
+        node = self.validator.node
+        await eventually(lambda: text in node.bucket.pruning_problem, what=f"the problem '{text}'")
+
+    def objects(self) -> dict[str, bytes]:
+        names = [item["path"] for item in obstore.list(self.store).collect()]
+        return {name: bytes(self.store.get(name).bytes()) for name in names}
+
+    def segment_name(self, height: int) -> str:
+        return blob_name(self.bundles[height - 1].block.segments[0].content_hash)
+
+    async def assert_serves_history(self, running: RunningNode) -> None:
+        async with running.client() as client:
+            for bundle in self.bundles:
+                assert (await client.block(bundle.block.height)).block == bundle.block
+                assert await client.blob(bundle.block.journal_ref)
+        status, text = await get(running.url, f"/v1/events?from=1&to={len(self.bundles)}")
+        assert (status, text.count("event: block")) == (200, len(self.bundles))
+
+
+@pytest.fixture
+def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
+    store, other = MemoryStore(), MemoryStore()
+    monkeypatch.setattr("obstore.store.S3Store", lambda *_, prefix, **__: other if "other" in prefix else store)
+    use_small_pages(monkeypatch)
+    for module, names in (
+        (bucket, ("PAUSE_SECONDS", "RETRY_SECONDS")),
+        (bucket_index, ("AGAIN_SECONDS",)),
+        (pruning, ("POLL_SECONDS", "RETRY_SECONDS")),
+        (pruned_history, ("OUTAGE_SECONDS",)),
+        (last_copy, ("PATIENCE_SECONDS",)),
+    ):
+        for name in names:
+            monkeypatch.setattr(module, name, 0.05)
+    initialize = History.__post_init__
+
+    def retry_soon(history: History) -> None:
+        initialize(history)
+        history.retry_seconds = 0.05
+
+    monkeypatch.setattr(History, "__post_init__", retry_soon)
+    return store
+
+
+@pytest.fixture
+async def unpruned(alone: MemoryWorld, store: MemoryStore, tmp_path: Path) -> PruningWorld:
+    """Ten blocks, all uploaded, with pruning off."""
+    write_key(tmp_path)
+    world = PruningWorld(alone, store)
+    world.configure(prune=False)
+    await world.start("v0")
+    await world.grow(10)
+    await world.uploaded()
+    return world
+
+
+@pytest.fixture
+async def pruned(unpruned: PruningWorld) -> PruningWorld:
+    """Ten blocks, of which the first eight are pruned."""
+    unpruned.configure()
+    await unpruned.pruned_through(8)
+    return unpruned
+
+
+async def test_a_world_does_not_prune_unless_it_asks_to(unpruned: PruningWorld) -> None:
+    node = unpruned.validator.node
+    await node.pruner._run_once()
+    assert node.ledger.first_height == 1
+    assert not any("/verified/" in name for name in unpruned.objects())
+
+
+@pytest.mark.slow
+async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None:
+    running = pruned.validator
+    await pruned.assert_serves_history(running)
+    assert (await get(running.url, "/v1/state?height=2"))[0] == 200
+    assert (await get(running.url, f"/v1/blobs/{'ab' * 32}"))[0] == 404
+    assert running.node.ledger.first_height == 9
+    assert "agentworld_pruned_height 8.0" in running.node.metrics.page()
+
+
+@pytest.mark.slow
+async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned: PruningWorld) -> None:
+    gateway = await pruned.start("g0", roles=("gateway",))
+    await pruned.world.height(10)
+    assert gateway.node.ledger.begun_at == 9
+    await pruned.assert_serves_history(gateway)
+    assert (await get(gateway.url, "/v1/state?height=2"))[0] == 200
+
+
+async def test_a_gateway_prunes_blocks_that_are_partly_on_a_storage_node_and_partly_in_the_bucket(
+    pruned: PruningWorld,
+) -> None:
+    gateway = await pruned.start("g0", roles=("gateway",))
+    await pruned.world.height(10)
+    await eventually(lambda: gateway.node.ledger.first_height <= 7, what="the gateway has its recent blocks")
+    assert await gateway.node.history.is_stored_elsewhere(7, 9)
+    pruned.store.delete(blob_name(gateway.node.ledger.ids_at(7)[0]))
+    assert not await gateway.node.history.is_stored_elsewhere(7, 9)
+
+
+@pytest.mark.slow
+async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
+    async def row_counts(height: int) -> dict[str, int]:
+        await pruned.grow(height)
+        await pruned.pruned_through(height - 2)
+        ledger = pruned.validator.node.ledger
+        await ledger.retention.delete_archived()
+        with ledger._world.tables() as connection:
+            tables = [name for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
+            return {name: connection.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in tables}
+
+    # Twelve blocks later, both the snapshots and the pages are at the same phase.
+    assert await row_counts(22) == await row_counts(34)
+    await pruned.validator.stop()
+    assert check(pruned.world.material.node_folder("v0") / "data").is_whole
+
+
+@pytest.mark.slow
+async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: PruningWorld) -> None:
+    before = unpruned.objects()
+    corrupt, missing = unpruned.segment_name(2), blob_name(unpruned.bundles[4].block.receipts_root)
+    unpruned.store.put(corrupt, bytes(len(before[corrupt])))  # a listing shows the right size
+    unpruned.store.delete(missing)
+    # The index refers to a valid certificate, but of another block.
+    page = page_name(unpruned.validator.node.ledger.genesis_hash, 1)
+    rows = read_page(before[page], page)
+    unpruned.store.put(page, before[page].replace(rows[2].certificate.encode(), rows[1].certificate.encode()))
+    unpruned.configure()
+    await unpruned.pruned_through(8)
+    assert before.items() <= unpruned.objects().items()
+    await unpruned.assert_serves_history(unpruned.validator)
+
+
+async def test_nothing_is_pruned_if_the_bucket_drops_writes(
+    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ObjectStore, "put", lambda *_: asyncio.sleep(0))
+    unpruned.store.delete(unpruned.segment_name(3))
+    unpruned.configure()
+    await unpruned.problem("does not return it intact")
+    assert unpruned.validator.node.ledger.first_height == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["emptied", "replaced", "removed", "unreachable", "hanging"])
+async def test_a_failed_bucket_suspends_pruning_until_it_is_back(pruned: PruningWorld, fault: str) -> None:
+    gateway = await pruned.start("g0", roles=("gateway",))
+    await pruned.world.height(10)
+    objects, node = pruned.objects(), pruned.validator.node
+
+    async def refuse(*_: object, **__: object) -> None:
+        raise OSError("HTTP error")
+
+    with pytest.MonkeyPatch.context() as patch:
+        if fault == "emptied":
+            pruned.store.delete(list(objects))
+        elif fault == "unreachable":
+            patch.setattr(ObjectStore, "get", refuse)
+        elif fault == "hanging":
+            patch.setattr(pruned_history, "READ_SECONDS", 0.1)
+            patch.setattr(pruning, "CHECK_TIMEOUT_SECONDS", 0.1)
+            patch.setattr(bucket_source.BucketSource, "blob", lambda *_, **__: asyncio.Event().wait())
+        else:
+            pruned.configure(OTHER_SPEC if fault == "replaced" else None)
+        await node.pruner._run_once()
+        await pruned.grow(16)
+        await node.pruner._run_once()
+        assert node.ledger.first_height == 9
+        status, text = await get(gateway.url, "/v1/blocks/2")
+        assert (status, json.loads(text)["error"]["code"]) == (503, "bucket_unavailable")
+        assert "spec.storage.objectStore" in text
+        storage = json.loads((await get(pruned.validator.url, "/v1/status"))[1])["storage"]
+        assert (storage["bucket_complete"], storage["missing"]) == (False, 8)
+        assert "spec.storage.objectStore" in storage["bucket_problem"]
+        assert "agentworld_pruning_suspended 1.0" in node.metrics.page()
+    for name, data in objects.items():
+        pruned.store.put(name, data)
+    pruned.configure()
+    await pruned.pruned_through(12)
+    await pruned.assert_serves_history(gateway)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", ["segment", "batch", "certificate"])
+async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(pruned: PruningWorld, part: str) -> None:
+    node, objects = pruned.validator.node, pruned.objects()
+    if part == "certificate":
+        for name in (page_name(node.ledger.genesis_hash, 1), verified_page_name(node.ledger.genesis_hash, 1)):
+            rows = read_page(objects[name], name)
+            pruned.store.put(name, objects[name].replace(rows[2].certificate.encode(), rows[1].certificate.encode()))
+    else:
+        name = pruned.segment_name(3) if part == "segment" else blob_name(pruned.bundles[2].block.action_root)
+        pruned.store.put(name, b"something else")
+    with pytest.raises(pruned_history.BucketUnavailable, match="pruned block 3 is missing or corrupt"):
+        await node.history.block_events(3)
+    assert (await get(pruned.validator.url, "/v1/blocks/4"))[0] == 200
+    await pruned.problem("pruned block 3 is missing or corrupt")
+    await pruned.grow(16)
+    await pruned.uploaded()
+    await node.pruner._run_once()
+    assert node.ledger.first_height == 9
+    for name, data in objects.items():
+        if pruned.objects()[name] != data and name != page_name(node.ledger.genesis_hash, 9):
+            pruned.store.put(name, data)
+    await pruned.pruned_through(12)
+
+
+async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: PruningWorld) -> None:
+    name = page_name(pruned.validator.node.ledger.genesis_hash, 5)
+    page = pruned.objects()[name]
+    pruned.store.put(name, page[: len(page) // 2])
+    await pruned.validator.node.pruner._run_once()
+    assert pruned.objects()[name] == page
+
+
+async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    reading, release = list[str](), asyncio.Event()
+
+    async def blob(_source: object, blob_id: str) -> bytes:
+        reading.append(blob_id)
+        await release.wait()
+        return b"data"
+
+    await pruned.validator.stop()
+    monkeypatch.setattr(bucket_source.BucketSource, "blob", blob)
+    history = pruned.validator.node.pruned
+    reads = [asyncio.create_task(history.blobs(["ab" * 32])) for _ in range(pruned_history.MAX_PENDING_READS)]
+    await eventually(lambda: reading)
+    with pytest.raises(pruned_history.Busy):
+        await history.blobs(["ab" * 32])
+    assert len(reading) == pruned_history.MAX_CONCURRENT_READS
+    release.set()
+    await asyncio.gather(*reads)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["restart", "join", "restore"])
+async def test_a_storage_node_does_not_fetch_pruned_history(
+    pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    await pruned.grow(13)
+    await pruned.uploaded()
+    fetched, extend = list[int](), History._extend
+
+    async def record(history: History, lowest: int) -> None:
+        fetched.append(lowest)
+        await extend(history, lowest)
+
+    monkeypatch.setattr(History, "_extend", record)
+    name = "g0" if how == "join" else "v0"
+    if how != "join":
+        await pruned.validator.stop()
+    if how == "restore":
+        shutil.rmtree(pruned.world.material.node_folder("v0") / "data")
+        pruned.configure(reached=13)
+    node = (await pruned.start(name)).node
+    await pruned.world.height(13)
+    await eventually(lambda: node.pruned.height == 8 and not node.pruner.unavailable_blocks, what="a whole history")
+    await node.history.complete()
+    assert set(fetched) == (set() if how == "restart" else {9})
+    await pruned.grow(16)
+    await pruned.pruned_through(12, name)
+    await pruned.assert_serves_history(pruned.world.nodes[name])
+
+
+@pytest.mark.slow
+async def test_a_storage_node_that_was_away_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
+    await unpruned.start("g0", roles=("storage",))
+    await unpruned.world.height(10)
+    await unpruned.world.nodes["g0"].stop()
+    unpruned.configure()
+    await unpruned.grow(19)
+    await unpruned.pruned_through(16)
+    await unpruned.start("g0", roles=("storage",))
+    await unpruned.world.height(19)
+
+
+async def test_switching_pruning_off_fetches_the_history_again(pruned: PruningWorld) -> None:
+    pruned.configure(prune=False)
+    ledger = pruned.validator.node.ledger
+    await eventually(lambda: ledger.first_height == 1, what="all blocks on disk")
+    assert ledger.receipt(pruned.registration.action_id) is not None
+    assert not ledger.unreadable(range(1, 11))
+
+
+async def test_the_only_node_gets_a_lost_snapshot_from_the_bucket(pruned: PruningWorld) -> None:
+    await pruned.validator.stop()
+    material = pruned.world.material
+    lose_blob(material.node_folder("v0") / "data", str(pruned.bundles[8].block.snapshot_ref))
+    with pytest.raises(HistoryMissing) as lost:
+        await pruned.start("v0")
+    await regain_snapshot(material.config("v0"), lost.value, network=pruned.world.network("v0"), patience_seconds=5)
+    await pruned.start("v0")
+    await pruned.grow(11)
+
+
+@pytest.mark.slow
+async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
+    # The move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
+    (mover,), (registration,) = registrations(1, prefix="mover")
+    move = mover.act("agent.move", {"to": [7, 7]})
+    await unpruned.world.commit("v0", [registration, move])
+    unpruned.configure()
+    await unpruned.grow(16)
+    await unpruned.pruned_through(12)
+    await unpruned.validator.stop()  # a running node has the receipts of its last 64 blocks in memory
+    node = (await unpruned.start("v0")).node
+    await eventually(lambda: node.not_ready() is None, what="the node is ready")
+    assert (await get(unpruned.validator.url, f"/v1/actions/{move.action_id}"))[0] == 404
+    async with unpruned.validator.client() as client:
+        (result,) = await client.submit([move], wait=True)
+    assert result.get("error", {}).get("code") == "receipt_pruned", result
+    assert unpruned.validator.height == 16
+
+
+@pytest.mark.slow
+async def test_a_new_action_whose_nonce_another_program_has_used_is_still_signed_again(pruned: PruningWorld) -> None:
+    late = agent("a0").act("agent.move", {"to": [7, 7]})
+    await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])
+    (receipt,) = await pruned.world.commit("v0", [late])
+    assert receipt["action_id"] != late.action_id

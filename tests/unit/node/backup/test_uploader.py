@@ -1,0 +1,350 @@
+"""Nodes that store all blocks put what a bucket lacks, and read from it what no peer has."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+import shutil
+from pathlib import Path
+from typing import Any
+
+import obstore
+import pytest
+from obstore.store import MemoryStore
+
+from agentworld_client.bucket.object_store import ObjectStore
+from agentworld_core.manifests.delivery_spec import SecretName
+from agentworld_core.manifests.fields import as_manifest
+from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
+from agentworld_core.planning.node_config import SealedKeys
+from agentworld_node import node as node_module
+from agentworld_node.backup import uploader as bucket
+from agentworld_node.consensus import validator
+from agentworld_node.sync import backfill as history
+from agentworld_node.sync import bucket_fallback as last_copy
+from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
+from tests.unit.node.material import Material, registrations, settings_of
+from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.sync.test_state_sync import grow
+
+pytestmark = pytest.mark.real_time
+
+SPEC = ObjectStoreSpec(bucket="worlds", endpoint="http://127.0.0.1:1", secret_ref=SecretName(name="s3"))
+
+
+@pytest.fixture
+def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
+    """The bucket, in memory."""
+    store = MemoryStore()
+    monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: store)
+    monkeypatch.setattr(bucket, "PAUSE_SECONDS", 0.05)
+    monkeypatch.setattr(bucket, "RETRY_SECONDS", 0.05)
+    return store
+
+
+@pytest.fixture
+async def filling(alone: MemoryWorld, store: MemoryStore, tmp_path: Path) -> RunningNode:
+    """A validator with seven blocks, two of them with a snapshot, and a bucket that has all of it."""
+    (node,) = await alone.start("v0")
+    await grow(alone, "v0", 7)
+    write_key(tmp_path)
+    use(node, tmp_path)
+    await eventually(lambda: node.node.bucket.is_complete, what="the whole bucket")
+    return node
+
+
+def write_key(secrets: Path) -> None:
+    for entry in SPEC.secrets:
+        (secrets / entry.file_name).write_text("x")
+
+
+def use(node: RunningNode, secrets: Path, spec: ObjectStoreSpec | None = SPEC, **settings: Any) -> None:
+    storage = StorageSpec(object_store=spec)
+    node.node.bucket.settings = settings_of(storage=storage, secrets_folder=str(secrets), **settings)
+
+
+def names(store: MemoryStore) -> set[str]:
+    """The blobs in the bucket, whose folders have two letters."""
+    return {name for item in obstore.list(store).collect() if (name := item["path"])[2] == "/"}
+
+
+def held(node: RunningNode) -> set[str]:
+    return {f"{item.blob_hash[:2]}/{item.blob_hash}" for item in node.node.ledger.blobs()}
+
+
+@pytest.mark.slow
+async def test_a_bucket_gets_what_there_is_and_then_each_new_block(
+    alone: MemoryWorld, store: MemoryStore, filling: RunningNode
+) -> None:
+    assert names(store) == held(filling)
+    await grow(alone, "v0", 10)
+    await filling.node.ledger.settle()
+    await eventually(lambda: names(store) >= held(filling), what="the new blocks in the bucket")
+    async with filling.client() as client:
+        storage = (await client.status())["storage"]
+    assert (storage["bucket_complete"], storage["bucket_problem"]) == (True, "")
+
+
+@pytest.fixture
+def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bucket, "CHECK_SECONDS", 0.0)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("comparing_always")
+async def test_what_somebody_removed_is_put_again(store: MemoryStore, filling: RunningNode) -> None:
+    removed = min(names(store))
+    await store.delete_async(removed)
+    await eventually(lambda: removed in names(store), what="the removed object")
+
+
+@pytest.mark.slow
+async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket(store: MemoryStore, filling: RunningNode) -> None:
+    ledger = filling.node.ledger
+    block = ledger.block(1)
+    assert block is not None
+    expected = ledger.blob(block.journal_ref)
+    ledger._world.delete([block.journal_ref])
+    assert await filling.node.content.fetch([block.journal_ref]) == {block.journal_ref: expected}
+
+
+@pytest.mark.slow
+async def test_other_bytes_are_not_taken(
+    store: MemoryStore, filling: RunningNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    blob_id = "ab" * 32
+    await store.put_async(f"ab/{blob_id}", b"something else")
+    with caplog.at_level(logging.WARNING):
+        assert await filling.node.bucket.read([blob_id]) == {}
+    assert f"ab/{blob_id}: has other bytes than its name says; remove this object" in caplog.text
+
+
+async def test_a_bucket_in_trouble_is_named_and_holds_up_nobody(
+    alone: MemoryWorld, store: MemoryStore, tmp_path: Path
+) -> None:
+    (node,) = await alone.start("v0")
+    use(node, tmp_path)
+    await alone.commit("v0", registrations(3)[1])
+    problem = await eventually(lambda: node.node.bucket.problem)
+    assert problem == (
+        "spec.storage.objectStore: the bucket worlds at http://127.0.0.1:1 gets no key; "
+        "name a Secret with accessKeyId and secretAccessKey in secretRef"
+    )
+    assert not node.node.bucket.is_complete
+    assert await node.node.bucket.read(["ab" * 32]) == {}
+    write_key(tmp_path)
+    await eventually(lambda: node.node.bucket.is_complete, what="the whole bucket")
+    assert node.node.bucket.problem == ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("height", "is_damaged"), [(3, False), (7, False), (7, True)])
+async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_them(
+    alone: MemoryWorld,
+    store: MemoryStore,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    height: int,
+    *,
+    is_damaged: bool,
+) -> None:
+    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    write_key(tmp_path)
+    (node,) = await alone.start("v0")
+    use(node, tmp_path)
+    await grow(alone, "v0", height)
+    await node.node.ledger.settle()
+    known = [node.node.ledger.block_hash(number) for number in range(1, height + 1)]
+    await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
+    snapshots = [block.snapshot_ref for block in node.node.ledger.snapshot_blocks()]
+    await node.stop()
+    for name in snapshots if is_damaged else ():
+        await store.put_async(f"{str(name)[:2]}/{name}", b"something else")
+    shutil.rmtree(alone.material.node_folder("v0") / "data")
+    alone.material.write_settings({"reached": height})
+
+    (again,) = await alone.start("v0")
+    assert "it has no block of a world" in (again.node.not_ready() or "")
+    use(again, tmp_path)
+    await alone.height(height)
+    ledger = again.node.ledger
+    await eventually(lambda: ledger.first_height == 1, what="the blocks before the snapshot")
+    assert [ledger.block_hash(number) for number in range(1, height + 1)] == known
+    await alone.commit("v0", registrations(1, prefix="later")[1])
+
+
+@pytest.mark.slow
+async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
+    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    held = asyncio.Event()
+    monkeypatch.setattr(history.History, "complete", lambda _: held.wait())
+    await filling.stop()
+    shutil.rmtree(alone.material.node_folder("v0") / "data")
+    alone.material.write_settings({"reached": 7})
+    (again,) = await alone.start("v0")
+    use(again, tmp_path)
+    await alone.height(7)
+    await alone.commit("v0", registrations(1, prefix="later")[1])
+    ledger, copy = again.node.ledger, again.node.bucket
+    await eventually(lambda: copy.height == ledger.height, what="the new block in the bucket")
+    assert ledger.first_height > 1
+    assert store_knows(store, ledger.block_hash(ledger.height))
+    assert copy.late == ""
+
+    another = dataclasses.replace(SPEC, prefix="another")
+    use(again, tmp_path, another, sealed=SealedKeys(name="1-ab", data="YWJj"))
+    for item in obstore.list(store).collect():
+        store.delete(item["path"])  # with no turn for the node, which would take what is left for the other bucket
+    says = "no block is in the bucket yet: nodes have to fetch the older ones first"
+    await eventually(lambda: copy.late == says, what="what is missing is said")
+    assert not copy.is_complete
+    await eventually(lambda: copy.has_keys, what="new keys in the bucket, all the same")
+
+
+@pytest.mark.slow
+async def test_a_node_that_ends_puts_its_last_blocks(
+    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
+) -> None:
+    use(filling, tmp_path, None)
+    await eventually(lambda: filling.node.bucket.checked is None, what="it leaves the bucket alone")
+    await grow(alone, "v0", 10)
+    last = filling.node.ledger.block_hash(10)
+    use(filling, tmp_path)
+    await filling.stop()
+    assert store_knows(store, last)
+
+
+async def test_a_bucket_that_does_not_answer_does_not_keep_a_node_from_ending(
+    alone: MemoryWorld,
+    store: MemoryStore,
+    filling: RunningNode,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    monkeypatch.setattr(node_module, "BUCKET_SECONDS", 0.05)
+    silent = asyncio.Event()
+    monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
+    await grow(alone, "v0", 9)
+    with caplog.at_level(logging.WARNING):
+        await filling.stop()
+    assert "the bucket lacks the blocks after 7, up to 9: it did not take them within 0.05 s" in caplog.text
+
+
+async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
+    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    silent = asyncio.Event()
+    monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
+    await grow(alone, "v0", 8)
+    copy = filling.node.bucket
+    assert (copy.height, copy.is_complete) == (7, True)
+    monkeypatch.setattr(bucket, "LATE_SECONDS", 0.0)
+    assert not copy.is_complete
+    assert "the newest blocks are not in the bucket yet" in copy.late
+
+
+@pytest.mark.slow
+async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a_bucket_of_its_own(
+    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(validator, "AWAY_SECONDS", 0.05)
+    new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-9")
+    monkeypatch.setattr(
+        "obstore.store.S3Store", lambda *_, prefix, **__: new if prefix.startswith(other.prefix) else store
+    )
+    write_key(tmp_path)
+    async with memory_world(Material(tmp_path)) as world:
+        use(world.nodes["v0"], tmp_path)
+        await grow(world, "v0", 12)
+        await world.height(12)
+        known = [world.nodes["v0"].node.ledger.block_hash(height) for height in range(1, 13)]
+        await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
+        for name in world.material.names:
+            await world.nodes[name].stop()
+            shutil.rmtree(world.material.node_folder(name) / "data")
+        restored = {"from": as_manifest(SPEC), "height": 9}
+        world.material.write_settings({"reached": 9, "restored": restored, "secretsFolder": str(tmp_path)})
+        for node in await world.start("v0", "v1", "v2"):
+            use(node, tmp_path, other)
+        await world.commit("v1", registrations(1, prefix="later")[1])
+        await world.start("v3")  # late, and without a bucket of its own
+        await world.height(10)
+        for running in world.nodes.values():
+            ledger = running.node.ledger
+            await eventually(lambda ledger=ledger: ledger.first_height == 1, what="the blocks before the snapshot")
+            assert [ledger.block_hash(height) for height in range(1, 10)] == known[:9]
+            assert ledger.block_hash(10) != known[9]
+        changed = world.nodes["v0"].node.ledger.block_hash(10)
+        await eventually(lambda: store_knows(new, changed), what="the new history in the new bucket")
+        assert store_knows(store, known[-1])
+        assert not store_knows(store, changed)
+
+
+def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
+    pages = [item["path"] for item in obstore.list(store).collect() if "/blocks/" in item["path"]]
+    return any(str(block_hash).encode() in bytes(store.get(page).bytes()) for page in pages)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reached", [12, 1])
+async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_the_bucket(
+    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reached: int
+) -> None:
+    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    write_key(tmp_path)
+    async with memory_world(Material(tmp_path)) as world:
+        use(world.nodes["v0"], tmp_path)
+        await grow(world, "v0", 12)
+        await world.height(12)
+        known = [world.nodes["v0"].node.ledger.block_hash(height) for height in range(1, 13)]
+        await eventually(lambda: store_knows(store, known[-1]), what="the newest block in the bucket")
+        for name in world.material.names:
+            await world.nodes[name].stop()
+            shutil.rmtree(world.material.node_folder(name) / "data")
+        world.material.write_settings({"reached": reached})  # a note that may be older than the bucket
+        for node in await world.start(*world.material.names):
+            use(node, tmp_path)
+        await world.height(12)
+        await world.commit("v1", registrations(1, prefix="later")[1])
+        await world.height(13)
+        for running in world.nodes.values():
+            assert [running.node.ledger.block_hash(height) for height in range(1, 13)] == known
+
+
+@pytest.mark.slow
+async def test_a_member_that_comes_back_late_with_newer_blocks_than_the_bucket_keeps_them(
+    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    write_key(tmp_path)
+    async with memory_world(Material(tmp_path)) as world:
+        use(world.nodes["v0"], tmp_path)
+        await grow(world, "v0", 3)
+        await world.height(3)
+        copied = world.nodes["v0"].node.ledger.block_hash(3)
+        await eventually(lambda: store_knows(store, copied), what="the newest block in the bucket")
+        use(world.nodes["v0"], tmp_path, None)
+        await grow(world, "v0", 4)
+        await world.height(4)
+        known = world.nodes["v0"].node.ledger.block_hash(4)
+        for name in world.material.names:
+            await world.nodes[name].stop()
+            if name != "v0":
+                shutil.rmtree(world.material.node_folder(name) / "data")
+        world.material.write_settings({"reached": 3})
+        for node in await world.start("v1", "v2", "v3"):
+            use(node, tmp_path)
+        for name in ("v1", "v2", "v3"):
+            ledger = world.nodes[name].node.ledger
+            await eventually(lambda ledger=ledger: ledger.height == 3, what="what the bucket has")
+        # They know each other's heads, are a quorum, and have work.
+        acting = asyncio.create_task(world.commit("v1", registrations(1, prefix="later")[1]))
+        await asyncio.sleep(2 * ANNOUNCE_SECONDS)
+        await world.start("v0")
+        await acting
+        await world.height(5)
+        assert {running.node.ledger.block_hash(4) for running in world.nodes.values()} == {known}

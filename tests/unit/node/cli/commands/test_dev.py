@@ -1,0 +1,158 @@
+"""``agentworld dev``: which world it is for, and what one governance key does at each save."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+from rich.text import Text
+
+from agentworld_client.agent import ConnectedAgent
+from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance import Governor, manifest_for
+from agentworld_client.submit import Agent
+from agentworld_core.errors import NotAvailable
+from agentworld_core.messages import Directory
+from agentworld_core.world.modules.genesis_modules import next_version
+from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.commands import dev as developing
+from agentworld_node.cli.commands.dev import own_folder, running_gateway
+from agentworld_node.cli.local_worlds import LocalWorld
+from agentworld_node.cli.output import Output
+from agentworld_node.node import Node
+from tests.unit.node.cli.commands.test_proposal import COUNTER, MANIFEST, done, here, node
+from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material
+from tests.unit.node.material import agent, signer
+from tests.unit.node.storage.format_v1_dirs import unpack
+
+__all__ = ["ada", "background", "here", "material", "node"]  # fixtures
+
+
+@pytest.mark.parametrize(
+    ("version", "after"), [("1.0.3", "1.0.4"), ("1.0.9", "1.0.10"), ("1.0.0-rc", "1.0.0-rc.1"), ("7", "7.1")]
+)
+def test_versions_grow_by_themselves(version: str, after: str) -> None:
+    assert next_version(version) == after
+
+
+async def test_a_migration_is_announced_before_the_world_starts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def refuse_to_start(*_arguments: object, **_options: object) -> None:
+        raise NotAvailable("not in this test")
+
+    monkeypatch.setattr(developing.Supervisor, "run", refuse_to_start)
+    monkeypatch.setattr(developing, "log_to", lambda _path: None)
+    monkeypatch.setattr(developing, "raise_open_files", lambda: None)
+    monkeypatch.setattr(developing, "is_free", lambda _port: False)
+    folder = tmp_path / "world"
+    developing.WorldFolder(folder).prepare()
+    data = folder / "nodes" / "rules-0" / "data"
+    data.parent.mkdir(parents=True)
+    unpack(tmp_path / "legacy")["whole"].rename(data)
+    with pytest.raises(NotAvailable, match="not in this test"):
+        async with developing._own_world(folder, [tmp_path / "rules.py"], [], Output.json):
+            pass
+    documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    (notice,) = [document["notice"] for document in documents if "notice" in document]
+    assert notice.startswith(f"{data} will be migrated to data format 2. This cannot be undone")
+
+
+def test_rules_are_for_their_own_world_or_the_one_that_all_commands_mean(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, other = own_folder(tmp_path / "Fischmärkte.py"), own_folder(tmp_path / "a" / "Fischmärkte.py")
+    assert (own.name.startswith("fischmarkte-"), own != other) == (True, True)
+    worlds = [
+        LocalWorld("aurora", tmp_path / "aurora", True, "http://127.0.0.1:8080"),
+        LocalWorld("borealis", tmp_path / "borealis", True, "http://127.0.0.1:8081"),
+        LocalWorld("fischmarkte", own, True, "http://127.0.0.1:8082"),
+    ]
+    for count, gateway in ((3, "http://127.0.0.1:8082"), (2, "http://127.0.0.1:8080"), (0, None)):
+        monkeypatch.setattr(developing, "local_worlds", lambda count=count: worlds[:count])
+        assert running_gateway(own) == gateway
+    monkeypatch.setattr(developing, "local_worlds", lambda: worlds[1:2])
+    assert running_gateway(own) is None, "a world of another port is left alone"
+
+
+def test_a_world_that_one_key_of_this_machine_cannot_change_is_refused(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refused(*words: object) -> str:
+        result = invoke("dev", *words)
+        assert result.exit_code == FAILED, result.output
+        return result.stderr
+
+    assert "there is no such file" in refused(tmp_path / "nowhere.py")
+    assert "which runs; leave --fresh out" in refused(COUNTER, "--fresh")
+    assert "is not on this machine" in refused(COUNTER)
+    monkeypatch.setattr(developing, "folder_behind", lambda _gateway: tmp_path)
+    read = GatewayClient.directory
+
+    async def of_two(client: GatewayClient) -> Directory:
+        return dataclasses.replace(await read(client), governance_threshold=2)
+
+    monkeypatch.setattr(GatewayClient, "directory", of_two)
+    assert "2 governance keys must sign" in refused(COUNTER)
+    assert node.ledger.height == 0
+
+
+@pytest.mark.slow
+def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal_open(
+    node: Node, background: Background
+) -> None:
+    code, given = COUNTER.read_bytes(), json.loads(MANIFEST.read_text())
+
+    async def enact(**changed: Any) -> int:
+        async with GatewayClient(f"http://127.0.0.1:{node.http_port}") as client:
+            author, approver = [Agent(signer("gov"), world_id="aurora", actor_id=name) for name in ("dev", "second")]
+            for agent in (author, approver):
+                await ConnectedAgent(client, agent).register()
+            return await Governor(client, author).enact(
+                code, manifest_for(code, {**given, **changed}), approver=approver
+            )
+
+    before = background.do(enact())
+    assert background.do(enact(version="1.0.1")) <= before + 3
+    with pytest.raises(ActionNotTaken, match="CAPS_DENIED"):
+        background.do(enact(version="1.0.2", required_caps=["mail"]))
+    assert [item["state"] for item in done("proposal", "list")["proposals"]] == ["applied", "applied", "rejected"]
+    assert done("module", "show", "counter")["manifest"]["version"] == "1.0.1"
+
+
+def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
+    workshop = developing._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
+
+    def is_shown(kind: str) -> bool:
+        taken = {"actor_id": "eve", "kind": kind, "payload": {}}
+        event = {"event_id": 1, "tick": 1, "kind": "action.taken", "payload": taken, "caused_by": ""}
+        return workshop._is_news(event, Text(kind))
+
+    assert not all(is_shown("town.work") for _ in range(10))
+    assert is_shown("town.buy")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failing", ["find_unused_tables", "read_record"])
+async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, monkeypatch, capsys, failing) -> None:
+    script = tmp_path / "lake.py"
+    script.write_text(
+        "from agentworld import on, start\nstart({'fish': 1})\n@on('lake.fish')\ndef fish(state, action): pass\n"
+    )
+    reads = {"find_unused_tables": AsyncMock(return_value={"nets": 2}), "read_record": AsyncMock(return_value=None)}
+    reads[failing].side_effect = [GatewayUnreachable("the gateway does not answer"), reads[failing].return_value]
+    for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
+        monkeypatch.setattr(developing, name, read)
+    workshop = developing._Workshop(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
+    monkeypatch.setattr(workshop, "_enact", AsyncMock(return_value=("1.0.0", None)))
+    sources = [developing._Source(script, None)]
+    for _ in range(4):
+        await workshop.take_saves(sources, prune=False)
+    shown = "".join(capsys.readouterr())
+    assert [shown.count(text) for text in ("does not answer", "table nets", "try it")] == [1, 1, 1]
+    assert [read.await_count for read in reads.values()] == [2, 2 if failing == "read_record" else 1]

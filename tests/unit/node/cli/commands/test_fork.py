@@ -1,0 +1,118 @@
+"""``agentworld fork`` makes the folder of a world that has not begun, from any source, whole or not at all."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from agentworld.world import World
+from agentworld_core.codec import decode
+from agentworld_core.ledger.fork_state import FirstState
+from agentworld_core.messages import GENESIS_LIMIT
+from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
+from agentworld_node.cli.commands import fork as forking
+from agentworld_node.supervisor.manifests import read_manifests
+from agentworld_node.supervisor.supervisor import Supervisor
+from agentworld_node.supervisor.world_dir import WorldFolder
+
+COUNTER = Path(__file__).parents[5] / "examples" / "modules" / "counter" / "counter.wasm"
+RULES = """from agentworld import on, start
+start(0)
+@on("lake.fish")
+def fish(lake, action):
+    return 1
+"""
+
+
+def invoke(*words: object) -> Result:
+    return CliRunner().invoke(app, [str(word) for word in words])
+
+
+@pytest.fixture(scope="module")
+def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Three blocks of a world with a counter and no beats."""
+    world = World(COUNTER, name="aurora", beat_ms=0)
+    ada = world.agent("ada")
+    ada.act("counter.add", by=5)
+    ada.act("counter.add", by=2)
+    world.export(path := tmp_path_factory.mktemp("aurora") / "aurora.tar")
+    return path
+
+
+@pytest.mark.slow
+def test_the_folder_has_all_that_a_world_begins_with(archive: Path, tmp_path: Path) -> None:
+    folder = tmp_path / "test"
+    (tmp_path / "lake.py").write_text(RULES)
+    words = [
+        "--height",
+        2,
+        "--source",
+        archive,
+        "--data",
+        folder,
+        "--module",
+        tmp_path / "lake.py",
+        "--module",
+        COUNTER,
+    ]
+    result = invoke("fork", "--as", "test", *words, "-o", "json")
+    assert result.exit_code == 0, result.output
+    found: dict[str, Any] = json.loads(result.stdout)
+    assert (found["origin"]["world_id"], found["origin"]["height"], found["modules"]) == ("aurora", 2, ["lake 1.0.0"])
+    (state,) = (folder / "origin").glob("*.state")
+    first = decode(FirstState, state.read_bytes(), limit=GENESIS_LIMIT)
+    assert (first.height, first.state_root) == (2, found["origin"]["state_root"])
+    (world, _) = WorldFolder(folder).manifests()
+    assert (world["metadata"]["name"], world["spec"]["genesis"]["beat"]) == ("test", "0s")
+    assert Supervisor(folder, port=0).preview(()).outcomes == ()
+    edited = read_manifests([folder / "world.yaml"])
+    assert {item.change for item in Supervisor(folder, port=0).preview(edited.given).outcomes} == {"unchanged"}
+    assert "not empty" in invoke("fork", "--as", "test", *words).stderr
+
+
+@pytest.mark.slow
+def test_rules_of_another_name_leave_the_old_ones_in_force_and_that_is_said(archive: Path, tmp_path: Path) -> None:
+    (tmp_path / "lake.py").write_text(RULES)
+    words = ["fork", "--source", archive, "--module"]
+    beside = invoke(*words, tmp_path / "lake.py", "--as", "one", "--data", tmp_path / "one").stdout
+    assert "old rules      counter 1.0.0 (a file replaces the rules of its own name)" in beside
+    (tmp_path / "counter.py").write_text(RULES)
+    instead = invoke(*words, tmp_path / "counter.py", "--as", "two", "--data", tmp_path / "two").stdout
+    assert "counter 1.0.1" in instead
+    assert "old rules" not in instead
+
+
+def test_what_cannot_be_made_leaves_nothing(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    words = ["--source", archive, "--data", tmp_path / "new"]
+    assert "would count in both" in invoke("fork", "--as", "aurora", *words).stderr
+    assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
+    assert invoke("fork", "--as", "test", "--height", 9, *words).exit_code == NO_ANSWER
+    assert invoke("fork", "--as", "test", "--genesis-hash", "0" * 64, *words).exit_code == NOT_VERIFIED
+    monkeypatch.setattr(forking, "small_world", lambda *_, **__: 1 / 0)
+    assert invoke("fork", "--as", "test", *words).exit_code == FAILED
+    assert not [*tmp_path.iterdir()]
+
+
+def test_a_world_that_starts_over_begins_with_the_same(archive: Path, tmp_path: Path) -> None:
+    assert invoke("fork", "--as", "test", "--source", archive, "--data", tmp_path / "test").exit_code == 0
+    result = invoke("reset", "--data", tmp_path / "test", "--yes", "-o", "json")
+    assert json.loads(result.stdout)["left"] == []
+    assert (tmp_path / "test" / "origin" / "aurora-3.state").exists()
+
+
+@pytest.mark.slow
+def test_both_futures_are_compared(archive: Path, tmp_path: Path) -> None:
+    world = World(COUNTER, name="aurora", beat_ms=0)
+    world.agent("ada").act("counter.add", by=5)
+    future = world.fork("test")
+    world.agent("ada").act("counter.add", by=2)
+    future.agent("ada").act("counter.add", by=3)
+    future.export(tmp_path / "test.tar")
+    result = invoke("compare", archive, "--source", tmp_path / "test.tar")
+    assert result.exit_code == NOT_VERIFIED
+    assert 'height 1: ada counter.add {"by": 3}: ok; counter answers 8' in result.stdout
+    assert 'height 3: ada counter.add {"by": 2}: ok; counter answers 7' in result.stdout

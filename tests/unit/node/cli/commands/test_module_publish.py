@@ -1,0 +1,110 @@
+"""Python rules after their first day: published again, reverted, renamed and deactivated."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.commands import dev as developing
+from agentworld_node.cli.output import Output
+from agentworld_node.node import Node
+from tests.unit.node.cli.commands.test_proposal import done, gov, here, node, put_into_force
+from tests.unit.node.cli.test_cli import ada, background, invoke, material
+
+__all__ = ["ada", "background", "gov", "here", "material", "node"]  # fixtures
+
+pytestmark = pytest.mark.slow
+
+RULES = """from agentworld import on, rows
+
+table = rows("{table}")
+
+
+@on("lake.fish")
+def fish(state, action):
+    table[action.actor] = 1
+"""
+
+
+def active_versions() -> dict[str, str]:
+    return {module["module_id"]: module["version"] for module in done("module", "list")["modules"]}
+
+
+def test_rules_can_be_published_again_and_again(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+    lake = tmp_path / "lake.py"
+
+    def publish(table: str, *options: str) -> dict[str, Any]:
+        lake.write_text(RULES.format(table=table))
+        answer = done("module", "publish", lake, *options, *gov)
+        put_into_force(answer["proposal"], gov)
+        return answer
+
+    assert publish("nets")["version"] == "1.0.0"
+    assert publish("boats")["version"] == "1.0.1"
+    unchanged = publish("boats")
+    assert unchanged["version"] == "1.0.1"
+    assert "is already active" in unchanged["warnings"][0]["message"]
+    assert publish("nets")["version"] == "1.0.0", "earlier rules are activated under their own version"
+    assert active_versions() == {"lake": "1.0.0"}
+
+    for options, message in ((["--version", "1.0.1"], "--version"), (["--register-only"], "is already registered")):
+        refused = invoke("module", "publish", lake, *options, *gov)
+        assert (refused.exit_code, message in refused.stderr) == (FAILED, True), refused.output
+
+    # Proposals that are never applied cost no compilation.
+    lake.write_text(RULES.format(table="rods"))
+    assert done("module", "publish", lake, *gov)["version"] == "1.0.2", "1.0.1 is taken, although it is not active"
+    done("module", "build", lake)
+    assert done("module", "publish", lake.with_suffix(".wasm"), *gov)["version"] == "1.0.2"
+
+    publish("boats", "--version", "2.0.0")
+    lake.write_text(RULES.format(table="rods"))
+    proposed = done("module", "publish", lake, *gov)
+    assert proposed["version"] == "2.0.1"
+    changes = done("proposal", "show", proposed["proposal"])["for_clients"]
+    assert changes == ["lake: the table boats is no longer used; its rows stay in the state"]
+
+    put_into_force(done("module", "deactivate", "lake", "--reason", "dry", *gov)["proposal"], gov)
+    assert active_versions() == {}
+    assert "is not active" in invoke("module", "deactivate", "lake", "--reason", "dry", *gov).stderr
+
+
+def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
+    here: str, ada: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run_dev(file: Path, *, prune: bool = False) -> list[dict[str, Any]]:
+        """Take one save of a file as the command does, and return the JSON output."""
+
+        async def run() -> None:
+            async with developing._workshop(f"http://{here}", "lake", Output.json) as workshop, asyncio.timeout(300):
+                sources = [developing._Source(file, None)]
+                while not sources[0].was_tried:
+                    await workshop.take_saves(sources, prune=prune)
+
+        capsys.readouterr()
+        asyncio.run(run())
+        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+
+    lake, pond = tmp_path / "lake.py", tmp_path / "pond.py"
+    lake.write_text(RULES.format(table="nets"))
+    assert len(run_dev(lake)) == 1
+    assert invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "lake.fish", "{}").exit_code == 0
+
+    lake.write_text(RULES.format(table="boats"))
+    assert {"module_id": "lake", "unused_table": "nets", "rows": 1} in run_dev(lake)
+
+    leftover = {"module_id": "lake", "version": "1.0.1", "from_dev": True}
+    lake.write_text("RULES_HAVE_MOVED = True\n")
+    assert {"other_module": leftover} in run_dev(lake, prune=True)
+    assert active_versions() == {"lake": "1.0.1"}, "an error in a file must not deactivate its module"
+
+    pond.write_text(RULES.format(table="boats"))
+    assert {"other_module": leftover} in run_dev(pond)
+    assert active_versions() == {"lake": "1.0.1", "pond": "1.0.0"}
+    assert {"deactivated": leftover} in run_dev(pond, prune=True)
+    assert active_versions() == {"pond": "1.0.0"}

@@ -1,0 +1,230 @@
+"""``agentworld card``, ``found`` and ``join`` as far as they need no running world."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import re
+import shutil
+import textwrap
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from typer.testing import CliRunner, Result
+
+from agentworld_core.codec import encode_value
+from agentworld_core.errors import InvalidField
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership import party_cards as cards
+from agentworld_core.membership.drafts import Draft, bare, read_draft
+from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
+from agentworld_node.cli.app import FAILED, NO_ANSWER, app
+from agentworld_node.cli.commands.governance import given_card
+from agentworld_node.supervisor import shared_genesis as founding
+from agentworld_node.supervisor.processes import free_port
+from tests.unit.control.parties import Party, Shared, SharedChain, party
+
+
+@pytest.fixture(autouse=True)
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
+
+
+def run(*words: object) -> Result:
+    return CliRunner().invoke(app, list(map(str, words)))
+
+
+def card(name: str, *words: object) -> Any:
+    result = run("card", name, *words, "-o", "json")
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)
+
+
+def refused(*words: object, exit_code: int = FAILED) -> str:
+    result = run(*words)
+    assert result.exit_code == exit_code, result.output
+    return " ".join(result.output.split())
+
+
+def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() -> None:
+    first = card("ada", "--address", "ada.example:4001")
+    assert card("ada") == first
+    moved = card("ada", "--address", "ada.example:4002", "--address", "[2001:db8::1]:4002")
+    assert moved["governance_key_id"] == first["governance_key_id"]
+    assert [member.member_id for member in given_card("ada.card").members] == ["ada-0", "ada-1"]
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        *("ada.example", "http://ada.example:4001", "ada.example:70000", "::1:4001", "ada..example:4001"),
+        *("0.0.0.0:4001", "[::]:4001", "[::ffff:0.0.0.0]:4001", "224.0.0.1:4001", "255.255.255.255:4001"),
+        *("198.18.0.256:4001", "198.18.1:4001", "[fe80::1]:4001", "[1:2]:4001", "0.0.0.1:4001"),
+    ],
+)
+def test_a_wrong_address_makes_nothing(address: str, tmp_path: Path) -> None:
+    message = refused("card", "ada", "--address", address)
+    assert "--address" in message
+    assert "host:port" in message
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_loopback_address_gets_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "warning: only this machine" in run("card", "ada", "--address", "localhost:4001").output
+    assert "warning" not in run("card", "bo", "--address", "bo.example:4001").output
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
+    assert "warning: ada-0 has the loopback address" in run("found", "shared", "ada.card", "bo.card").output
+
+
+@pytest.mark.parametrize(
+    ("address", "other", "warning"),
+    [
+        ("192.168.1.5:4001", "1.2.3.4:4001", "ada-0 has the private address"),
+        ("169.254.1.5:4001", "[2600::1]:4001", "ada-0 has the private address"),
+        ("localhost.localdomain:4001", "bo.example:4001", "ada-0 has the loopback address"),
+        ("192.168.1.5:4001", "10.0.0.2:4001", ""),
+        ("192.168.1.5:4001", "bo.example:4001", ""),
+    ],
+)
+def test_an_address_that_another_founder_cannot_dial_gets_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, address: str, other: str, warning: str
+) -> None:
+    texts = [card("ada", "--address", address)["card"], card("bo", "--address", other)["card"]]
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))  # `found` only writes the genesis, and dials nothing
+    output = run("found", "shared", *texts).output
+    assert re.findall(r"\S+ has the \w+ address", output) == ([warning] if warning else [])
+
+
+def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path) -> None:
+    manifest = party("ada", join={"addresses": ["0.0.0.0:4001"]})
+    texts = [Party(tmp_path / "ada", SharedChain(), manifest).card().text()]
+    texts.append(Party(tmp_path / "bo", SharedChain(), party("bo")).card().text())
+    assert "warning: ada-0 cannot be reached at 0.0.0.0:4001" in run("found", "shared", *texts).output
+
+
+@pytest.mark.parametrize(
+    "template",
+    ["Here is my card: {}.", "({})", "<{}>", "*{}*", "$ {}", "{}\n\nBest regards\nAda", "{0}\n> {0}", "_{}_\u200b"],
+)
+def test_cards_and_invitations_are_found_in_surrounding_text(template: str) -> None:
+    text = card("ada")["card"]
+    assert given_card(template.format("\n".join(textwrap.wrap(text, 70)))) == given_card(text)
+    invitation = Invitation(world_id="shared", genesis_hash="0" * 64, peers=["ada.example:4001"])
+    assert read_invitation(template.format(invitation.text()), field="INVITATION") == invitation
+
+
+def test_a_reply_that_quotes_another_card_is_refused() -> None:
+    own, quoted = card("ada")["card"], card("bo")["card"]
+    with pytest.raises(InvalidField, match="several different"):
+        read_card(f"Mine: {own}\n> {quoted}", field="CARD")
+    with pytest.raises(InvalidField, match="a part of it is missing"):
+        read_card(f"Mine: {own[:-9]}\n> {quoted}", field="CARD")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_card_is_read_as_mail_and_editors_leave_it(encoding: str, tmp_path: Path) -> None:
+    text = card("ada")["card"]
+    (tmp_path / "mail").write_bytes("".join(f"> {line}\r\n" for line in textwrap.wrap(text, 70)).encode(encoding))
+    assert given_card("mail") == given_card(text) == given_card("ada.card")
+
+
+def test_a_card_that_was_cut_or_changed_is_refused() -> None:
+    text = card("ada", "--address", "ada.example:4001")["card"]
+    whole, other = read_card(text, field=""), read_card(card("bo")["card"], field="")
+    member = whole.members[0]
+    for wrong, says in {
+        text[:-1]: "a part of it is missing",
+        text[:200]: "a part of it is missing",
+        dataclasses.replace(whole, members=(dataclasses.replace(member, weight=9),)).text(): "has not signed",
+        dataclasses.replace(whole, signatures=whole.signatures[:-1]).text(): "has not signed",
+        dataclasses.replace(whole, members=(member, *other.members)).text(): "not those of one party",
+        "aw1abc": "no word that starts with awcard1",
+    }.items():
+        with pytest.raises(InvalidField, match=says):
+            read_card(wrong, field="CARD")
+
+
+VALUES = st.recursive(
+    st.integers(0, 9) | st.binary(max_size=40) | st.text(max_size=9), lambda more: st.lists(more, max_size=3)
+)
+
+
+@given(VALUES)
+def test_whatever_a_text_holds_it_is_refused_in_words(value: Any) -> None:
+    assert encode_value(value)
+    with pytest.raises(InvalidField):
+        read_card(cards._text(cards.CARD, value), field="CARD")
+    with pytest.raises(InvalidField):
+        read_invitation(cards._text(cards.INVITATION, [value, value, [value]]), field="INVITATION")
+
+
+def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ada", "bo", "cy"):
+        card(name, "--address", f"{name}.example:4001")
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
+    assert "two cards have this name" in refused("found", "shared", "ada.card", "ada.card")
+    assert "decide alone" in refused("found", "shared", "ada.card")
+    assert "take in a fourth party" in run("found", "shared", "ada.card", "bo.card", "cy.card").output
+    for name in ("ada", "bo", "ada"):
+        key = tmp_path / "home" / "agentworld" / name / "keys" / f"{name}-governance" / "g1.pem"
+        assert run("governance", "sign", "genesis.cbor", "--key", key).exit_code == 0
+    assert not read_draft((tmp_path / "genesis.cbor").read_bytes(), file="").lacks()
+
+
+def test_parties_that_cannot_reach_each_other_found_nothing() -> None:
+    assert "none has an address" in refused("found", "shared", card("ada")["card"], card("bo")["card"])
+
+
+def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    card("ada")
+    monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
+    nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
+    assert "nobody answers at 127.0.0.1" in refused("join", nowhere, exit_code=NO_ANSWER)
+    assert "is no invitation" in refused("join", nowhere[:-3])
+    card("bo")
+    assert "name one of ada, bo" in refused("join", nowhere)
+
+
+def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
+    shared = Shared(tmp_path / "home" / "agentworld", ("ada", "bo"))
+    shutil.rmtree(shared["bo"].home.folder)
+    shared["ada"].home.save_manifests([party("ada")])
+    for pinned in (shared.pinned, genesis_hash(bare(shared.genesis))):
+        again = Invitation(world_id="aurora", genesis_hash=pinned, peers=[f"127.0.0.1:{free_port()}"]).text()
+        assert "agentworld up ada" in refused("join", f"\u201cagentworld join {again}\u201d")
+    assert [folder.name for folder in (tmp_path / "home" / "agentworld").glob("[!.]*")] == ["ada"]
+
+
+@pytest.mark.parametrize("has_own_keys", [True, False])
+def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_own_keys: bool
+) -> None:
+    shared = Shared(tmp_path / "lost")
+    for key in ("di-0", "di-governance"):
+        shared["di"].home.make_key(key, 2, asked=2)
+    if has_own_keys:
+        shutil.copytree(shared["di"].home.folder / "keys", tmp_path / "home" / "agentworld" / "di" / "keys")
+
+    async def answer_with_genesis(*_arguments: object) -> Draft:
+        return Draft(document=shared.genesis)
+
+    monkeypatch.setattr(founding.Meeting, "ask", answer_with_genesis)
+    monkeypatch.setattr("agentworld_node.cli.commands.party.up", lambda **_options: None)
+    invitation = Invitation(world_id="aurora", genesis_hash=shared.pinned, peers=[f"127.0.0.1:{free_port()}"])
+    result = run("join", invitation.text(), "--as", "di")
+    assert result.exit_code == 0, result.output
+    assert ("--replace" in result.output, "prepare admit" in result.output) == (not has_own_keys, not has_own_keys)
+
+
+def test_founders_with_one_address_are_warned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    texts = [card(name, "--address", "127.0.0.1:4001")["card"] for name in ("ada", "bo")]
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
+    assert "several validators have the address 127.0.0.1:4001" in run("found", "shared", *texts).output

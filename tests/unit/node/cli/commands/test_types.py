@@ -1,0 +1,139 @@
+"""What the commands make of the description of a world: early refusals, fields, types, and changes for clients."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.agent import connect
+from agentworld_client.errors import ActionNotTaken, GatewayError
+from agentworld_client.gateway import GatewayClient
+from agentworld_node.cli.app import FAILED
+from agentworld_node.cli.commands import proposal as governance
+from agentworld_node.node import Node
+from tests.described import HARBOUR
+from tests.unit.node.cli.commands.test_proposal import done, gov, node, put_into_force
+from tests.unit.node.cli.test_cli import ada, background, invoke, material
+from tests.unit.node.material import signer
+
+__all__ = ["ada", "background", "gov", "material", "node"]  # fixtures
+pytestmark = pytest.mark.slow
+
+
+def propose(folder: Path, rules: str, version: str, gov: tuple[str, str]) -> int:
+    (folder / "harbour.py").write_text(rules)
+    manifest = Path(done("module", "build", folder / "harbour.py")["manifest"])
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"version": version}))
+    return done("module", "publish", folder / "harbour.wasm", *gov)["proposal"]
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine takes longer to compile rules than the commands wait."""
+    monkeypatch.setattr(governance, "connect", lambda url, **given: connect(url, **given | {"patience": 600}))
+
+
+@pytest.fixture
+def harbour(node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path) -> Node:
+    put_into_force(propose(tmp_path, HARBOUR, "1.0.0", gov), gov)
+    done("submit", *ada, "agent.register", "position=[0, 0]")
+    return node
+
+
+def test_submit_takes_fields_and_sends_nothing_when_a_module_would_refuse_one(
+    harbour: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fields = ("to=south", "name=12", "slow=true", 'crew=["a=b"]', "depth=-3", "more=007")
+    said = done("submit", *ada, "harbour.sail", *fields)["results"]["harbour"]
+    assert said == ["south", "12", True, ["a=b"], -3, {}, "007"]
+    assert done("submit", *ada, "harbour.sail", "to=south", "depth=-020")["results"]["harbour"][4] == -20
+    assert done("submit", *ada, "harbour.look", '{"a": "="}', "b=2")["results"]["harbour"] == {"a": "=", "b": 2}
+    height = harbour.ledger.chain.height
+    for words, says in (
+        (("harbour.look", "harbour.fish", '{"nets": 50}'), "nets must be a whole number from 1 to 10, not 50; nothing"),
+        (("harbour.fish", "nets=1.5"), "1.5"),
+        (("harbour.look", "b=1.5"), "1.5"),
+        (("harbour.fish", "nets=1", "nets=2"), "nets: is given twice"),
+        (("nets=1",), "nets: has no kind before it"),
+        (("harbour.sail", "to=north", "crew=[ada]"), "put the whole value in single quotes"),
+    ):
+        result = invoke("submit", *ada, *words)
+        assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
+    assert harbour.ledger.chain.height == height
+
+    async def too_old(_self: GatewayClient) -> None:
+        raise GatewayError({"code": "not_found"}, status=404)
+
+    monkeypatch.setattr(GatewayClient, "_description", too_old)
+    assert "committed" in invoke("submit", *ada, "harbour.fish", "nets=50").stdout
+
+
+def test_a_proposal_says_what_changes_for_clients(harbour: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+    rules = HARBOUR
+    for old, new in (
+        ("range(1, 11)", "range(1, 6)"),
+        ('casts"]', 'casts"], boat: str, bait: bool = True'),
+        ('more: Any = "7"', "more: Any = 7"),
+        ("depth: int | None = None, ", ""),
+        ("depth, ", ""),
+        ("look(state, action)", "look(state, action, far: int)"),
+        ("pier.*", "pier.walk"),
+        ("fish=nets", "fish=nets, boat=boat"),
+    ):
+        rules = rules.replace(old, new)
+    number = propose(tmp_path, rules, "1.1.0", gov)
+    nets = "a whole number from 1 to {}; how many nets the boat casts"
+    assert done("proposal", "show", number)["for_clients"] == [
+        f"harbour: nets of harbour.fish is now ({nets.format(5)}), and was ({nets.format(10)})",
+        "harbour: harbour.fish also needs boat (text)",
+        "harbour: harbour.fish also has bait (true or false; may be left out, for true)",
+        "harbour: harbour.look now names its fields: far",
+        "harbour: harbour.sail no longer has depth",
+        'harbour: more of harbour.sail is now (any value; may be left out, for 7), and was (any value; may be left out, for "7")',  # noqa: E501
+        "harbour: the action pier.* is gone",
+        "harbour: the action pier.walk is new",
+        "harbour: harbour.caught also has boat",
+    ]
+    for words in (("show", number), ("shadow", number, *gov)):
+        assert "  for clients: harbour: the action pier.* is gone\n" in invoke("proposal", *words).stdout
+    done("proposal", "approve", number, *gov, "--agent", "second")
+    done("proposal", "apply", number, *gov)
+    assert done("proposal", "show", number)["for_clients"] == []
+
+    number = done("module", "rollback", "harbour", "--reason", "too few nets", *gov)["proposal"]
+    assert "harbour: harbour.fish no longer has boat" in done("proposal", "show", number)["for_clients"]
+    manifest = json.loads((tmp_path / "harbour.json").read_text()) | {"version": "3.0.0", "wasm_hash": "0" * 64}
+    active = {"module_id": "harbour", "version": "3.0.0"}
+    for changes, says in (
+        ({"deactivate": [{"module_id": "harbour", "reason": "storm"}]}, "the action harbour.fish is gone"),
+        ({"activate": [active]}, "what changes is not known: there is no version 3.0.0"),
+        ({"register": [manifest], "activate": [active]}, "what changes is not known: "),
+    ):
+        (tmp_path / "changes.json").write_text(json.dumps(changes))
+        number = done("proposal", "create", tmp_path / "changes.json", *gov)["proposal"]
+        assert done("proposal", "show", number)["for_clients"][0].startswith(f"harbour: {says}")
+
+
+def test_a_program_acts_in_order_and_by_the_newest_rules(harbour: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+    async def live() -> None:
+        async with connect(key=signer("ada"), agent="ada") as ada:
+            first, second = await asyncio.gather(ada.act("harbour.fish", nets=1), ada.act("agent.move", to=[1, 1]))
+            assert (first.height, first.position) < (second.height, second.position)
+            with pytest.raises(ActionNotTaken, match="from 1 to 10"):
+                await ada.act("harbour.fish", nets=15)
+            assert harbour.ledger.chain.height == second.height
+            rules = HARBOUR.replace("range(1, 11)", "range(1, 21)")
+            await asyncio.to_thread(lambda: put_into_force(propose(tmp_path, rules, "1.1.0", gov), gov))
+            assert (await ada.act("harbour.fish", nets=15)).results == {"harbour": 15}
+
+    asyncio.run(live())
+
+
+def test_types_of_a_world_are_those_of_its_files(harbour: Node, tmp_path: Path) -> None:
+    for language in ("python", "typescript"):
+        text = invoke("types", language).stdout
+        assert "how many nets the boat casts" in text
+        assert text == invoke("types", language, tmp_path / "harbour.py").stdout == done("types", language)["text"]

@@ -1,0 +1,323 @@
+"""Folders of earlier releases go over into this one's form whole, wherever that is interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import random
+import resource
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from agentworld_core.codec import decode, encode
+from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
+from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS
+from agentworld_node.ledger.data_dir import DataFolder, read_votes, read_world
+from agentworld_node.ledger.ledger import Ledger
+from agentworld_node.ledger.migration import rescue
+from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
+from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage.errors import StorageFull, VotesMissing
+from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
+from agentworld_node.storage.world_file import WORLD, WorldFile
+from tests.unit.core.ledger.chains import Chain
+from tests.unit.core.world.agents import action
+from tests.unit.node.maintenance.folders import files_below, fill, long_chain
+from tests.unit.node.storage.damage import flip_page
+from tests.unit.node.storage.format_v1_dirs import unpack
+
+LAST = 28
+NAMES = ("release", "whole", "behind", "pruned")
+
+
+@pytest.fixture(scope="module")
+def kept(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    return unpack(tmp_path_factory.mktemp("kept"))
+
+
+@pytest.fixture
+def copied(tmp_path: Path, kept: dict[str, Path]) -> Callable[[str], Path]:
+    return lambda name: shutil.copytree(kept[name], tmp_path / name)
+
+
+def logged(folder: Path) -> dict[int, BlockBundle]:
+    """The blocks that the log of a former folder has, by height."""
+    records = former.log_records(folder, former.LOG)
+    bundles = [decode(BlockBundle, item.data) for item in records if item.kind in (former.COMMIT, former.HISTORY)]
+    return {bundle.block.height: bundle for bundle in bundles}
+
+
+def genesis_of(folder: Path) -> Genesis:
+    with contextlib.closing(read_world(folder)) as world:
+        return decode(Genesis, world.get(world.fact(GENESIS)))
+
+
+def taken_over(folder: Path) -> dict[str, object]:
+    with DataFolder.open(folder) as data:
+        return contents(data.world) | {"votes": data.votes.above(0)}
+
+
+def contents(world: WorldFile) -> dict[str, object]:
+    """Everything that a world file says, but for where it runs."""
+    blobs = {entry.blob_hash: world.get(entry.blob_hash) for entry in world.blobs()}
+    tables = {table: sorted(world._rows(f"SELECT * FROM {table}")) for table in ("blocks", "receipts", "statements")}
+    facts = {name: world.fact(name) or 1 for name in (GENESIS, FIRST, BEGUN_AT)}
+    lists = {"directories": world.directories(), "pins": world.pins(), "pinned": list(world.pinned())}
+    return {"blobs": blobs, "snapshots": world.snapshots(), **facts, **tables, **lists}
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "begun_at", "snapshots"),
+    [("whole", 1, 1, [9, 21, 24, 27]), ("behind", 17, 18, [21, 24, 27]), ("pruned", 20, 20, [21, 24, 27])],
+)
+async def test_a_node_goes_on_with_all_that_it_had(
+    copied: Callable[[str], Path], name: str, first: int, begun_at: int, snapshots: list[int]
+) -> None:
+    folder = copied(name)
+    bundles, genesis = logged(folder), genesis_of(folder)
+    receipts = dict(former.rows(folder / "index.sqlite", "SELECT action_id, height FROM receipts"))
+    with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
+        assert (ledger.first_height, ledger.begun_at, ledger.height) == (first, begun_at, LAST)
+        assert [ledger.bundle(height) for height in range(first, LAST + 1)] == [
+            bundles[height] for height in range(first, LAST + 1)
+        ]
+        assert ledger.unreadable(range(first, LAST + 1)) == []
+        actions = [action.action_id for height in range(first, LAST + 1) for action in bundles[height].batch.actions]
+        assert {action_id for action_id in actions if ledger.receipt(action_id).ok} == {
+            action_id for action_id, height in receipts.items() if height >= first
+        }
+        assert ledger.timeline(first, LAST, buckets=1)[0]["actions"] == len(actions)
+        chain = Chain(genesis)
+        chain.state = ledger.chain
+        chain.commit(action("ada", "agent.move", {"to": [0, 0]}, LAST))
+        assert await ledger.apply(chain.bundles[0])
+    with contextlib.closing(read_world(folder)) as world:
+        assert world.snapshots() == snapshots
+    assert {path.name for path in folder.iterdir()} <= {"log", "states", "votes.sqlite", "world.sqlite"}
+
+
+def test_what_people_and_the_node_have_signed_comes_along(copied: Callable[[str], Path]) -> None:
+    with DataFolder.open(copied("whole")) as data:
+        assert len(data.world.statements(REVOCATION)) == len(data.world.statements(EVIDENCE)) == 1
+        signed = votes_above(data.votes, LAST)
+        assert ([vote.phase for vote in signed.votes], len(signed.proposals)) == ([PREVOTE, PRECOMMIT], 1)
+        assert data.votes.highest == LAST + 1
+        assert [(pin.height, pin.note) for pin in data.world.pins()] == [(9, "kept")]
+        assert data.world.wrong(link.blob_hash for link in data.world.pinned()) == []
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_folder_that_is_only_read_says_the_same_and_stays_as_it_is(
+    copied: Callable[[str], Path], kept: dict[str, Path], name: str
+) -> None:
+    before = files_below(kept[name])
+    with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
+        found = contents(world) | {"votes": votes.above(0)}
+    assert files_below(kept[name]) == before
+    assert found == taken_over(copied(name))
+
+
+@pytest.mark.parametrize("name", ["release", "whole", "pruned"])
+def test_without_an_index_all_follows_from_the_log(
+    copied: Callable[[str], Path], kept: dict[str, Path], name: str
+) -> None:
+    folder = copied(name)
+    (folder / "index.sqlite").unlink()
+    with read_world(kept[name]) as world:
+        assert taken_over(folder).items() >= contents(world).items()
+
+
+def test_a_damaged_index_is_as_good_as_none(copied: Callable[[str], Path]) -> None:
+    folder = copied("whole")
+    index = folder / "index.sqlite"
+    with read_world(folder) as world:
+        expected = contents(world)
+    whole = index.read_bytes()
+    for begin in range(0, len(whole), 4096):
+        index.write_bytes(whole[:begin] + b"\xa5" * 4096 + whole[begin + 4096 :])
+        with read_world(folder) as world:
+            assert contents(world) == expected
+
+
+# Interruptions
+
+
+class Killed(BaseException):
+    """The process is gone."""
+
+
+class Life:
+    """Ends the process before the write with this number, and lets it write nothing from then on."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, writes: int):
+        self.left = writes
+        for name in ("unlink", "rmdir", "rename"):
+            monkeypatch.setattr(os, name, self._until_killed(getattr(os, name)))
+        monkeypatch.setattr(FileSystem, "commit", self._until_killed(FileSystem.commit))
+
+    def _until_killed(self, write: Callable[..., object]) -> Callable[..., object]:
+        def wrapped(*given: object, **named: object) -> object:
+            if self.left <= 0:
+                raise Killed
+            self.left -= 1
+            return write(*given, **named)
+
+        return wrapped
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["behind", "pruned", pytest.param("whole", marks=pytest.mark.slow)])
+def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: dict[str, Path], name: str) -> None:
+    with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
+        expected = contents(world) | {"votes": votes.above(0)}
+    folder = copied(name)
+    for writes in itertools.count():
+        shutil.rmtree(folder)
+        if name == "pruned":  # somebody went back to the earlier release by a copy, beside what the later one had left
+            former.guard(folder, files=LOCAL_FILES)
+        shutil.copytree(kept[name], folder, dirs_exist_ok=True)
+        with pytest.MonkeyPatch.context() as patched:
+            Life(patched, writes)
+            try:
+                DataFolder.open(folder).close()
+                break
+            except Killed:
+                pass
+        if writes % 10 == 0:
+            with read_world(folder) as world, read_votes(folder) as votes:
+                assert contents(world) | {"votes": votes.above(0)} == expected
+        assert taken_over(folder) == expected
+    assert writes > 30
+
+
+# Damage
+
+
+def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callable[[str], Path]) -> None:
+    folder = copied("whole")
+    genesis, block = genesis_of(folder), encode(logged(folder)[LAST].block)
+    last = next(path for path in former.blob_places(folder) if path.is_file() and block in path.read_bytes())
+    os.truncate(last, last.read_bytes().index(block))
+    (folder / "index.sqlite").unlink()
+    with DataFolder.open(folder) as data:
+        assert (data.world.spans(), data.world.tip().actions) == ([(1, LAST)], 0)
+    with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
+        assert (ledger.height, ledger.unreadable(range(1, LAST + 1))) == (LAST, [])
+        assert ledger.timeline(LAST, LAST, buckets=1)[0]["actions"] == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "lost", "spans", "first", "last"),
+    [
+        ("whole", 27, [(28, 28), (1, 26)], 1, 26),  # no snapshot behind the hole
+        ("whole", 22, [(23, 28), (1, 21)], 23, 28),
+        ("behind", 22, [(23, 28), (17, 21), (4, 9)], 23, 28),
+        ("behind", 28, [(17, 27), (4, 9)], 17, 27),
+        ("pruned", 27, [(28, 28), (20, 26)], 20, 26),
+    ],
+)
+def test_blocks_count_from_the_last_hole_on_if_a_start_leads_on_there(
+    copied: Callable[[str], Path], name: str, lost: int, spans: list[tuple[int, int]], first: int, last: int
+) -> None:
+    folder = copied(name)
+    with read_world(folder) as world:
+        block = world.get(world.block_at(lost).block_hash)
+    for path in (*former.segments(folder, former.LOG), *(folder / "blobs" / "packs").iterdir()):
+        path.write_bytes(path.read_bytes().replace(block, bytes(len(block))))
+    with read_world(folder) as world:
+        assert world.spans() == [span for span in spans if span[1] <= last]
+        assert (world.fact(FIRST), world.tip().height) == (first, last)
+
+
+def test_nothing_is_signed_when_it_is_not_known_what_was_signed(copied: Callable[[str], Path]) -> None:
+    folder = copied("whole")
+    votes = folder / "votes"
+    aside = votes.rename(folder / "aside")
+    before = files_below(folder / "blobs")
+    with pytest.raises(VotesMissing):
+        DataFolder.open(folder)
+    assert files_below(folder / "blobs") == before
+    shutil.copytree(aside, votes)
+    (segment,) = votes.glob("*.wal")
+    data = bytearray(segment.read_bytes())
+    data[200] ^= 1
+    segment.write_bytes(data)
+    with pytest.raises(VotesMissing, match="record 1 is damaged"):
+        DataFolder.open(folder)
+    shutil.copytree(aside, votes, dirs_exist_ok=True)
+    os.truncate(segment, segment.stat().st_size - 1)  # a vote that was never finished was never sent
+    with DataFolder.open(folder) as opened:
+        assert len(opened.votes.above(LAST)) == 2
+
+
+def test_without_any_log_it_is_not_known_either(copied: Callable[[str], Path]) -> None:
+    folder = copied("whole")
+    shutil.rmtree(folder / "votes")
+    shutil.rmtree(folder / "log")
+    with pytest.raises(VotesMissing):
+        DataFolder.open(folder)
+
+
+# A damaged world file
+
+
+@pytest.fixture
+def world_file(tmp_path: Path) -> Path:
+    """A closed one, with all in it in the file itself."""
+    asyncio.run(fill(tmp_path, long_chain(LAST)))
+    return tmp_path / WORLD
+
+
+def rescued(path: Path) -> dict[str, object]:
+    with WorldFile.temporary() as world:
+        rescue(path, world)
+        return contents(world)
+
+
+@pytest.mark.slow
+def test_a_lost_page_costs_what_was_stored_in_it(world_file: Path) -> None:
+    """Rows of blocks and receipts, and where blobs are, follow from the blobs."""
+    with WorldFile.reading(world_file) as world:
+        before = contents(world)
+    assert rescued(world_file) == before
+    whole, pages = world_file.read_bytes(), world_file.stat().st_size // 4096
+    costs = []
+    for page in range(1, pages):
+        world_file.write_bytes(whole[: page * 4096] + b"\xa5" * 4096 + whole[(page + 1) * 4096 :])
+        after = rescued(world_file)
+        lost = before["blobs"].keys() - after["blobs"].keys()
+        assert lost or after == before
+        assert after["blobs"].items() <= before["blobs"].items()
+        costs.append(sum(len(before["blobs"][name]) for name in lost))
+    assert sum(cost > 12_000 for cost in costs) == 1  # the page that leads to all content
+
+
+def test_a_file_without_its_first_page_gives_nothing(world_file: Path) -> None:
+    world_file.write_bytes(b"\xa5" * 4096 + world_file.read_bytes()[4096:])
+    assert not rescued(world_file)["blobs"]
+
+
+@pytest.mark.slow
+def test_a_disk_without_room_for_the_new_file_costs_nothing(world_file: Path) -> None:
+    with WorldFile(world_file) as world:
+        world.insert("receipts", ((random.randbytes(32), 1, 1) for _ in range(20_000)))
+        before = contents(world)
+        (page,) = world._rows("SELECT rootpage FROM sqlite_schema WHERE name = 'blobs'")[0]
+    flip_page(world_file, page=page)
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    for limit in itertools.count(2**19, 2**16):
+        resource.setrlimit(resource.RLIMIT_FSIZE, (limit, hard))
+        try:
+            DataFolder.open(world_file.parent, examine=True).close()
+            break
+        except StorageFull:
+            pass
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+    with WorldFile.reading(world_file) as world:
+        assert contents(world) == before

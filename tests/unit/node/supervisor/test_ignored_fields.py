@@ -1,0 +1,57 @@
+"""What changes nothing on one machine is said, field by field."""
+
+from __future__ import annotations
+
+import pytest
+
+from agentworld_core.manifests.resources import parse_manifest
+from agentworld_node.supervisor.desired import unsupported_fields
+from tests.unit.node.supervisor.fakes import key, resource, world
+
+
+def paths(lines: list[str]) -> list[str]:
+    return [line.split(": ", 1)[1].split(" has no ")[0] for line in lines]
+
+
+@pytest.mark.parametrize("manifest", [world(4), key(), resource("Validator", "v", world="aurora")])
+def test_plain_manifests_mean_everything_they_say(manifest: dict[str, object]) -> None:
+    assert unsupported_fields(parse_manifest(manifest)) == []
+
+
+def test_what_only_a_cluster_can_do_is_named() -> None:
+    storage = {"size": "1Gi", "storageClassName": "fast", "labels": {"cost": "a"}}
+    template = {"storage": storage, "nodeSelector": {"disk": "ssd"}}
+    service = {"type": "NodePort", "annotations": {"a": "b"}}
+    manifest = world(
+        4,
+        image={"tag": "v2"},
+        gateway={"service": service, "template": {"priorityClassName": "high"}},
+        observers={"replicas": 1, "service": {"peerPort": 4002}, "template": {"podLabels": {"a": "b"}}},
+        network={"port": 4002, "networkPolicy": False},
+    )
+    manifest["spec"]["validators"]["template"] = template
+    manifest["metadata"]["namespace"] = "games"
+
+    assert paths(unsupported_fields(parse_manifest(manifest))) == [
+        "metadata.namespace",
+        "spec.image.tag",
+        "spec.validators.template.nodeSelector",
+        "spec.validators.template.storage.size",
+        "spec.validators.template.storage.storageClassName",
+        "spec.validators.template.storage.labels",
+        "spec.gateway.service.type",
+        "spec.gateway.service.annotations",
+        "spec.gateway.template.priorityClassName",
+        "spec.observers.service.peerPort",
+        "spec.observers.template.podLabels",
+        "spec.network.port",
+        "spec.network.networkPolicy",
+    ]
+
+
+def test_secrets_are_said_to_be_files_here() -> None:
+    lines = unsupported_fields(parse_manifest(key(secretRef={"name": "mine"})))
+    assert paths(lines) == ["spec.secretRef"]
+    assert lines[0].endswith("on one machine: the key is the file g<generation>.pem of the key's folder")
+    validator = resource("Validator", "v", world="aurora", identity={"secretRef": {"name": "mine"}})
+    assert "the identity is the node's identity.pem" in unsupported_fields(parse_manifest(validator))[0]

@@ -1,0 +1,206 @@
+"""Manifests are read as kubectl reads them, and everything wrong with them is said at once."""
+
+from __future__ import annotations
+
+import json
+from io import BytesIO
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import yaml
+
+from agentworld_node.supervisor.manifests import Complaint, Reading, RefusedManifests, parse_documents, read_manifests
+from tests.unit.node.supervisor.fakes import key
+
+WORLD = """apiVersion: agentworld.dev/v1alpha1
+kind: World
+metadata: {name: aurora}
+spec:
+  validators: {replicas: 4}
+"""
+
+
+def refused(folder: Path, text: str) -> list[Complaint]:
+    path = folder / "bad.yaml"
+    path.write_text(text)
+    with pytest.raises(RefusedManifests) as caught:
+        read_manifests([path])
+    return list(caught.value.complaints)
+
+
+def test_folders_files_documents_lists_and_json_are_read(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(f"---\n{WORLD}---\n# nothing here\n---\n")
+    (tmp_path / "b.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": [key("k1"), key("k2")]}))
+    (tmp_path / "notes.txt").write_text("not a manifest")
+    single = tmp_path / "elsewhere"
+    single.write_text(json.dumps(key("k3")))
+
+    reading = read_manifests([tmp_path, single])
+
+    assert [item.identity for item in reading.given] == [
+        ("World", "aurora"),
+        ("MembershipKey", "k1"),
+        ("MembershipKey", "k2"),
+        ("MembershipKey", "k3"),
+    ]
+    assert reading.given[0].source == str(tmp_path / "a.yaml")
+    assert reading.notices == ()
+
+
+def test_what_an_api_server_would_refuse_is_refused_here_while_what_is_stored_goes_on(tmp_path: Path) -> None:
+    sink = "{webhook: {url: 'https://me:pw@pager.example/'}}"
+    text = f"{WORLD}  image: {{tag: no such}}\n  revocation: {{delivery: {{sinks: [{sink}]}}}}\n"
+    says = [str(complaint) for complaint in refused(tmp_path, text)]
+    assert [any(part in said for said in says) for part in ("put those in secretRef", "spec.image.tag")] == [True, True]
+    assert len(parse_documents([("the record of a world", yaml.safe_load(text))]).given) == 1
+
+
+def test_whoever_saved_them_manifests_mean_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "WORLD.YAML").write_bytes(WORLD.replace("\n", "\r\n").encode("utf-16"))
+    (given,) = read_manifests([tmp_path]).given
+    annotated = {**given.manifest, "metadata": {"name": "aurora", "annotations": {"motto": "\N{EARTH GLOBE AMERICAS}"}}}
+    (tmp_path / "world.json").write_text(json.dumps(annotated, indent="\t"))
+    (as_json,) = read_manifests([tmp_path / "world.json"]).given
+    assert as_json.manifest == annotated
+
+    typed = SimpleNamespace(buffer=BytesIO(WORLD.encode()))
+    monkeypatch.setattr("sys.stdin", typed)
+    (piped,) = read_manifests([Path("-")]).given
+    assert (piped.resource, piped.source) == (given.resource, "standard input")
+
+
+def test_objects_of_other_apis_are_left_out_and_named(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(WORLD + "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: games}\n")
+
+    reading = read_manifests([tmp_path])
+
+    assert [str(item) for item in reading.given] == ["World aurora"]
+    assert reading.notices == (
+        f"{tmp_path}/a.yaml: Namespace games is of another API and has no meaning on one machine",
+    )
+
+
+def test_every_violation_of_every_file_is_named(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(WORLD.replace("replicas: 4", "replicas: many, spare: 1"))
+    (tmp_path / "b.yaml").write_text("kind: [World")
+    (tmp_path / "c.yaml").write_text(WORLD.replace("name: aurora", "name: Aurora"))
+
+    with pytest.raises(RefusedManifests) as caught:
+        read_manifests([tmp_path, tmp_path / "missing.yaml"])
+
+    text = str(caught.value)
+    assert "5 problems" in text
+    for part in (
+        "a.yaml: World aurora: spec.validators.replicas: must be an integer (got 'many')",
+        "spec.validators.spare: is not a field; remove it, or use one of: replicas, template",
+        "b.yaml: is not YAML:",
+        "c.yaml: World (no name): metadata.name: is not an id (got 'Aurora'); use 1 to 63 lower-case letters",
+        "missing.yaml: there is no such file or folder",
+    ):
+        assert part in text
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("just text", "must be a mapping"),
+        ("- a\n- b", "must be a mapping"),
+        (WORLD.replace("agentworld.dev/v1alpha1", "agentworld.dev/v9"), "is not ours"),
+        (WORLD.replace("agentworld.dev", "agentword.dev"), "is not ours"),
+        (WORLD.replace("apiVersion: agentworld.dev/v1alpha1", ""), "is required"),
+        (WORLD.replace("kind: World", "kind: Wrld"), "is not a choice"),
+        (WORLD + "  validators: {replicas: 5}\n", "stands twice"),
+        (WORLD + "---\n" + WORLD, "is given twice"),
+        ("!!python/object/apply:os.system [true]", "is not YAML"),
+        ("a: &a [*a]", "refers to itself"),
+        ("a: &a {x: {y: *a}}", "refers to itself"),
+        ("\n".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else '0'] * 9)}]" for n in range(12)), "too often"),
+        ("? [1, 2]\n: 3", "is not YAML"),
+        ("\x00", "is not YAML"),
+    ],
+)
+def test_what_is_no_manifest_is_refused(tmp_path: Path, text: str, says: str) -> None:
+    complaints = refused(tmp_path, text)
+
+    assert any(says in str(complaint) for complaint in complaints), [str(complaint) for complaint in complaints]
+
+
+@pytest.mark.parametrize(
+    ("metadata", "says"),
+    [
+        (
+            "name: no",
+            "metadata.name: must be text of at most 4096 characters (got 'False'); put it in quotes: YAML takes",
+        ),
+        ("name: 12", "(got '12'); put it in quotes"),
+        ("name: a, annotations: {version: 1.10}", "annotations.version: must be text (got '1.1'); put it in quotes"),
+        ("name: a}\nspec: {validators: {replicas: '4'}", "must be an integer (got '4'); write it without quotes"),
+        ("name: a}\nspec: {consensus: {faultModel: crash}", "(got 'crash'); use Byzantine or Crash"),
+        ("name: a}\nspec: {validators: {template: {storage: {size: 10 GB}}}", "(got '10 GB'); write 10G"),
+    ],
+)
+def test_a_value_that_yaml_or_a_person_spells_another_way_gets_the_right_form(
+    tmp_path: Path, metadata: str, says: str
+) -> None:
+    text = f"apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {{{metadata}}}\n"
+    assert says in "; ".join(map(str, refused(tmp_path, text)))
+
+
+def test_an_empty_folder_says_what_to_give(tmp_path: Path) -> None:
+    with pytest.raises(RefusedManifests, match="holds no manifest"):
+        read_manifests([tmp_path])
+
+
+def test_a_huge_file_is_refused_before_it_is_parsed(tmp_path: Path) -> None:
+    assert "larger than" in str(refused(tmp_path, "#" * (4 * 1024 * 1024 + 1))[0])
+
+
+def test_times_stay_text(tmp_path: Path) -> None:
+    path = tmp_path / "key.yaml"
+    path.write_text(
+        "apiVersion: agentworld.dev/v1alpha1\nkind: MembershipKey\nmetadata: {name: k}\n"
+        f"spec: {{world: w, validator: v, revoked: [{{keyId: {'0' * 31}a, at: 2026-01-01T00:00:00Z}}]}}\n"
+    )
+
+    assert read_manifests([path]).given[0].manifest["spec"]["revoked"][0]["at"] == "2026-01-01T00:00:00Z"
+
+
+def test_a_file_of_something_else_is_one_problem(tmp_path: Path) -> None:
+    (tmp_path / "package.json").write_text('{"name": "game", "version": "1.0.0", "kind": "reducer"}')
+    with pytest.raises(RefusedManifests) as refused:
+        read_manifests([tmp_path])
+    (problem,) = refused.value.complaints
+    assert "is no manifest" in str(problem)
+
+
+def test_secrets_are_taken_for_what_names_them_and_no_value_is_shown(tmp_path: Path) -> None:
+    sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in ("pager", "typed")]
+    world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}}
+    store = {"bucket": "worlds", "secretRef": {"name": "s3"}}
+    spec = {"spec": {"revocation": {"delivery": {"sinks": sinks}}, "storage": {"objectStore": store}}}
+
+    def secret(name: str, **entries: object) -> dict[str, object]:
+        return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, **entries}
+
+    def read(*secrets: dict[str, object]) -> Reading:
+        (tmp_path / "world.json").write_text(json.dumps({"kind": "List", "items": [world | spec, *secrets]}))
+        return read_manifests([tmp_path])
+
+    encoded = secret("pager", data={"token": "c2VzYW1l", "other": "eA=="})
+    keys = secret("s3", stringData={"accessKeyId": "id", "secretAccessKey": "key", "token": "x"})
+    reading = read(encoded, secret("typed", stringData={"token": "open"}), secret("tls", data={"token": "eA=="}), keys)
+    assert reading.secrets == {
+        "pager_token": b"sesame",
+        "typed_token": b"open",
+        "s3_accessKeyId": b"id",
+        "s3_secretAccessKey": b"key",
+    }
+    assert "sesame" not in repr(reading)
+    (notice,) = reading.notices
+    assert "Secret tls is of another API" in notice
+    for wrong in ({"data": {"token": "sesame!"}}, {"stringData": {"token": 815}}, {"data": "sesame!"}):
+        with pytest.raises(RefusedManifests) as caught:
+            read(secret("pager", **wrong))
+        assert "Secret pager" in str(caught.value)
+        assert not any(value in str(caught.value) for value in ("sesame", "815"))

@@ -1,0 +1,39 @@
+"""A party that joins compares its clock with the parties that it meets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.util.clock import unix_ms
+from agentworld_node.network.interface import Peer
+from agentworld_node.supervisor.shared_genesis import Meeting
+from agentworld_node.sync.clocks import GET_TIME
+from tests.memory_network import MemoryHub
+from tests.unit.control.parties import Shared
+
+
+@pytest.mark.parametrize(
+    ("offset_ms", "expected"),
+    [
+        (-600_000, ["this machine's clock is 10 minutes ahead of ada-0"]),
+        (600_000, ["this machine's clock is 10 minutes behind ada-0"]),
+        (2000, []),
+        (None, []),  # version 0.1.0 does not tell its time
+    ],
+)
+async def test_a_clock_that_differs_is_named(tmp_path: Path, offset_ms: int | None, expected: list[str]) -> None:
+    joiner, hub = Shared(tmp_path)["di"], MemoryHub()
+    directory = joiner.home.genesis().directory
+    founder, own = hub.network(directory.members[0].peer_id), hub.network(directory.members[3].peer_id)
+
+    async def answer(_peer_id: str, _question: bytes) -> bytes:
+        return (unix_ms() + offset_ms).to_bytes(8, "big")
+
+    if offset_ms is not None:
+        founder.serve(GET_TIME, answer)
+    own.set_peers([Peer(founder.peer_id)])
+    await founder.start()
+    await own.start()
+    assert await Meeting(own, joiner.home, joiner.declared.topology()).compare_clocks(directory) == expected

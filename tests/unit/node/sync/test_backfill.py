@@ -1,0 +1,343 @@
+"""History behind a start at a snapshot: it comes from any peer, block by block, and nobody can change it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from agentworld_client.audit.verifier import Verifier
+from agentworld_client.errors import GatewayError
+from agentworld_core.codec import decode, encode
+from agentworld_core.errors import Busy, NotFound
+from agentworld_core.messages import BlockBundle, Blocks, GetBlocks
+from agentworld_node.maintenance.check import check
+from agentworld_node.network.interface import Peer
+from agentworld_node.sync.backfill import GET_RECEIPT, History
+from agentworld_node.sync.blobs import GET_CONTENT, Content
+from agentworld_node.sync.block_sync import GET_BLOCKS
+from agentworld_node.sync.peer_requests import PeerAsker
+from tests.effort import few_of
+from tests.unit.core.ledger.chains import Chain, make_certificate, with_fields
+from tests.unit.node.conftest import ALONE
+from tests.unit.node.ledger.test_window import is_stored_elsewhere
+from tests.unit.node.maintenance.folders import begin_at, long_chain
+from tests.unit.node.material import Material, make_genesis, member, next_epoch, registrations
+from tests.unit.node.rig import Rig, rig
+from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, eventually, memory_world
+from tests.unit.node.sync.test_state_sync import grow
+
+FIRST = 9
+
+
+@pytest.fixture(scope="module")
+def chain() -> Chain:
+    """13 blocks with snapshots at 3, 6, 9 and 12, and a directory in the second."""
+    return long_chain()
+
+
+def history(it: Rig) -> History:
+    asker = PeerAsker(it.network)
+    content = Content(world_id="aurora", asker=asker, read=it.ledger.each_blob)
+    return History(ledger=it.ledger, content=content, retry_seconds=0.01)
+
+
+class Archivist:
+    """A peer that has all blocks, and gives at most ``most`` in one answer; a test may change them."""
+
+    def __init__(self, chain: Chain, *, most: int = 99):
+        self.chain = chain
+        self.most = most
+        self.change: Callable[[BlockBundle], BlockBundle] = lambda bundle: bundle
+        self.asked = 0
+
+    async def join(self, it: Rig, name: str) -> Archivist:
+        network = await it.peer(name)
+        network.serve(GET_BLOCKS, self.answer)
+        Content(world_id="aurora", asker=PeerAsker(network), read=lambda ids: map(self.chain.blobs.get, ids)).start()
+        return self
+
+    async def answer(self, _peer: str, payload: bytes) -> bytes:
+        question = decode(GetBlocks, payload)
+        self.asked += 1
+        start = question.from_height - 1
+        found = self.chain.bundles[start : start + min(question.limit, self.most)]
+        return encode(Blocks(tuple(map(self.change, found))))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("most", few_of([1, 3, 99]))
+async def test_it_comes_back_until_block_1(tmp_path: Path, chain: Chain, most: int) -> None:
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        await begin_at(it.ledger, chain, FIRST)
+        await Archivist(chain, most=most).join(it, "peer-a")
+        await asyncio.wait_for(history(it).complete(), PATIENCE)
+        assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
+        for height in range(1, FIRST):
+            assert it.ledger.block_events(height)["events"]
+            action = chain.bundles[height - 1].batch.actions[0]
+            assert it.ledger.receipt(action.action_id) == chain.executions[height - 1].receipts[0]
+    assert check(tmp_path).is_whole
+
+
+async def test_who_has_the_recent_blocks_is_ready_before_older_ones_come(tmp_path: Path, chain: Chain) -> None:
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        await begin_at(it.ledger, chain, FIRST)
+        await it.apply(*chain.bundles[FIRST:])
+        asked = asyncio.Event()
+
+        async def stall(_peer: str, _payload: bytes) -> bytes:
+            asked.set()
+            await asyncio.Event().wait()
+            return b""
+
+        (await it.peer("peer-a")).serve(GET_BLOCKS, stall)
+        role = history(it)
+        completing = asyncio.create_task(role.complete())
+        await asyncio.wait_for(asked.wait(), PATIENCE)
+        assert role.missing() is None
+        completing.cancel()
+
+
+def other_block(bundle: BlockBundle) -> BlockBundle:
+    return with_fields(bundle, "block", timestamp_ms=bundle.block.timestamp_ms + 1)
+
+
+def other_batch(bundle: BlockBundle) -> BlockBundle:
+    return with_fields(bundle, "batch", actions=())
+
+
+def weak_certificate(bundle: BlockBundle) -> BlockBundle:
+    return dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=("a",)))
+
+
+@pytest.mark.parametrize("change", few_of([other_block, other_batch, weak_certificate]))
+async def test_a_changed_history_is_refused(
+    tmp_path: Path, chain: Chain, change: Callable[[BlockBundle], BlockBundle]
+) -> None:
+    async with rig(tmp_path, Chain(chain.genesis)) as it:
+        await begin_at(it.ledger, chain, FIRST)
+        liar = await Archivist(chain).join(it, "peer-a")
+        liar.change = change
+        role = history(it)
+        completing = asyncio.create_task(role.complete())
+        await eventually(lambda: role.content.asker.scores.score("peer-a").bans)
+        assert it.ledger.first_height == FIRST
+        await Archivist(chain).join(it, "peer-b")
+        await asyncio.wait_for(completing, PATIENCE)
+        assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
+
+
+async def test_a_node_that_stores_fetches_what_was_before_its_start(alone: MemoryWorld) -> None:
+    await alone.start("v0")
+    await grow(alone, "v0", 13)
+    (joined,) = await alone.start("g0")
+    await eventually(lambda: joined.height == 13 and joined.node.ledger.first_height == 1, what="the history")
+    first = alone.nodes["v0"].node.ledger
+    assert [joined.node.ledger.bundle(height) for height in range(1, 14)] == [first.bundle(at) for at in range(1, 14)]
+
+
+@pytest.mark.slow
+async def test_a_gateway_answers_for_the_blocks_that_it_does_not_store(alone: MemoryWorld) -> None:
+    await alone.start("v0")
+    await grow(alone, "v0", 13)
+    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
+    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+    assert 9 <= gateway.node.ledger.first_height <= 12
+    first = alone.nodes["v0"].node.ledger
+    async with gateway.client() as client:
+        third = first.bundle(3)
+        assert third is not None
+        assert await client.block(3) == await client.block(first.block_hash(3) or "") == third
+        assert await client.blob(third.block.receipts_root) == first.blob(third.block.receipts_root)
+        action = third.batch.actions[0].action_id
+        assert gateway.node.ledger.receipt(action) is None
+        assert (await client.receipt(action))["height"] == 3
+        (again,) = await client.submit(third.batch.actions)
+        assert (again["height"], again["duplicate"]) == (3, True)
+        with pytest.raises(GatewayError, match="does not know the action"):
+            await client.receipt("ab" * 32)
+        events = client.events(7)
+        assert [(await anext(events))["height"] for _ in range(7)] == list(range(7, 14))
+        await events.aclose()  # type: ignore[attr-defined]
+        report = await Verifier(await client.genesis(), replay=True).verify(client)
+        assert report.height == 13
+        for missing in ("ab" * 32, 99):
+            with pytest.raises(GatewayError, match="no such block"):
+                await client.block(missing)
+
+
+@pytest.mark.slow
+async def test_while_no_peer_answers_an_old_action_is_not_refused_for_good(alone: MemoryWorld) -> None:
+    """Its client would sign it again, and act twice."""
+    (first,) = await alone.start("v0")
+    await grow(alone, "v0", 13)
+    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
+    await eventually(lambda: gateway.height == 13 and gateway.node.not_ready() is None, what="the gateway")
+
+    async def is_busy(_peer_id: str, _payload: bytes) -> bytes:
+        raise Busy("too many questions")
+
+    first.network.serve(GET_RECEIPT, is_busy)
+    third = first.node.ledger.bundle(3)
+    assert third is not None
+    async with gateway.client(patience=0) as client:
+        (refused,) = await client.submit(third.batch.actions)
+    assert refused["error"]["retryable"], refused
+    assert "cannot tell yet whether an older block has the action" in refused["error"]["message"]
+
+
+async def test_a_node_that_others_count_on_removes_nothing(alone: MemoryWorld) -> None:
+    """Its own role may have changed before the directory; two such nodes could trust each other."""
+    (first,) = await alone.start("v0")
+    await grow(alone, "v0", 2)
+    (other,) = await alone.start("g0")
+    await alone.height(2)
+    stores = Peer(other.network.peer_id, (), stores=True)
+    for asking, sure in ((first, False), (other, True)):
+        asking.node.history.listed = lambda: [stores]
+        assert await asking.node.history.is_stored_elsewhere(1, 2) is sure
+
+
+@pytest.mark.slow
+async def test_a_gateway_that_begins_at_a_snapshot_knows_what_was_committed_just_before(alone: MemoryWorld) -> None:
+    """A client may ask it for a receipt that it was waiting for at another gateway."""
+    await alone.start("v0")
+    await grow(alone, "v0", 12)
+    (someone,), entered = registrations(1, prefix="z")
+    ((told),) = await alone.commit("v0", entered)
+    while alone.nodes["v0"].height < 15:
+        await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
+    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
+    await eventually(lambda: gateway.height == 15 and gateway.node.not_ready() is None, what="the gateway")
+    assert gateway.node.ledger.begun_at == 15
+    async with gateway.client() as client:
+        (again,) = await client.submit(entered)
+    assert again == {**told, "duplicate": True}
+
+
+async def grow_and_forget(alone: MemoryWorld, late: RunningNode, *, prefix: str) -> None:
+    """Lets an agent enter and move while a node is away, until the validator lacks the node's next block."""
+    (someone,), entered = registrations(1, prefix=prefix)
+    await late.stop()
+    ledger = alone.nodes["v0"].node.ledger
+    ledger.retention.is_stored_elsewhere = is_stored_elsewhere
+    await alone.commit("v0", entered)
+    while ledger.first_height <= late.height + 1:
+        await alone.commit("v0", [someone.act("agent.move", {"to": [1, ledger.height]})])
+
+
+@pytest.mark.slow
+async def test_a_gateway_whose_next_block_nobody_has_begins_again_with_what_waits_there(alone: MemoryWorld) -> None:
+    await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
+    await grow(alone, "v0", 2)
+    (late,) = await alone.start("g0", roles=("gateway",))
+    await alone.height(2)
+    alone.hub.partition({late.network.peer_id})
+    entered, waiting = registrations(1, prefix="y")[1], registrations(1, prefix="z")[1]
+    async with late.client() as client:
+        await client.submit([*entered, *waiting])
+    await grow_and_forget(alone, late, prefix="y")
+    alone.hub.heal()
+    (late,) = await alone.start("g0", roles=("gateway",))
+    await eventually(lambda: late.node.ledger.receipt(waiting[0].action_id), what="the action that waited")
+    await eventually(lambda: late.node.not_ready() is None, what="the gateway")
+    assert late.node.ledger.begun_at > 3
+    await eventually(lambda: late.node.ledger.chain == alone.nodes["v0"].node.ledger.chain, what="the same chain")
+    # Nobody knows any more what became of the other one. Where it was passed on again, it is refused as done.
+    with contextlib.suppress(NotFound):
+        again = await late.node.gateway.receipt(entered[0].action_id)
+        assert (again.ok, again.code) == (False, "already_exists")
+
+
+@pytest.mark.slow
+async def test_a_validator_whose_next_block_nobody_has_begins_again_and_votes(tmp_path: Path) -> None:
+    material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
+    material.genesis = make_genesis(("v0",), ALONE)
+    material.genesis_file.write_bytes(encode(material.genesis))
+    async with memory_world(material, start=False) as world:
+        (first,) = await world.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
+        await grow(world, "v0", 2)
+        members = (dataclasses.replace(member("v0"), weight=3), member("v1", roles=("validator",)))
+        proposed = next_epoch(first.node.ledger.chain.directories[-1].directory, members=members)
+        await first.node.membership.submit_directory(proposed)
+        (late,) = await world.start("v1", roles=("validator",))
+        await world.height(3)
+        await grow_and_forget(world, late, prefix="y")
+        (late,) = await world.start("v1", roles=("validator",))
+        await eventually(lambda: late.height == first.height, what="the validator")
+        assert late.node.ledger.begun_at > 4
+        await eventually(lambda: late.node.engine.height == first.height + 1 and late.node.engine.is_validator)
+
+
+@pytest.mark.slow
+async def test_a_node_that_no_peer_can_bring_up_to_date_says_what_to_do(alone: MemoryWorld) -> None:
+    await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
+    await grow(alone, "v0", 2)
+    (late,) = await alone.start("g0")
+    await alone.height(2)
+    await grow_and_forget(alone, late, prefix="z")
+    (late,) = await alone.start("g0")
+    says = await eventually(
+        lambda: (late.node.not_ready() or "").partition("behind, and no peer has ")[2], what="the reason"
+    )
+    assert says.startswith("block 3; name one that stores all blocks; without the role storage")
+
+
+@pytest.mark.slow
+async def test_the_disk_of_a_gateway_stays_flat_once_a_peer_serves_what_it_gives_up(alone: MemoryWorld) -> None:
+    (first,) = await alone.start("v0")
+    # As in the first release, which has the blocks and cannot give their events.
+    del first.network._server._handlers[GET_CONTENT]
+    (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
+    ledger = gateway.node.ledger
+    (someone,), entered = registrations(1)
+    await alone.commit("v0", entered)
+
+    async def grow_to(height: int) -> int:
+        while first.height < height:
+            await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
+            await alone.height(first.height)
+            await ledger.settle()  # else the next snapshot may be left out, and old blocks stay until the one after it
+        return len(list(ledger._world.blobs()))
+
+    await grow_to(10)
+    assert ledger.first_height == 1
+    first.node.content.start()
+    sizes = [await grow_to(height) for height in (16, 22, 28, 34)]
+    assert ledger.first_height > 20
+    assert max(sizes[1:]) < 2 * min(sizes)
+    assert first.node.ledger.first_height == 1
+    async with gateway.client() as client:
+        assert await client.block(3) == first.node.ledger.bundle(3)
+
+
+@pytest.mark.slow
+async def test_the_disk_of_an_observer_stays_flat_also_when_it_knows_no_node_that_stores(alone: MemoryWorld) -> None:
+    (first,) = await alone.start("v0")
+    del first.network._server._handlers[GET_CONTENT]
+    (observer,) = await alone.start("g0", roles=("observer",), retain_snapshots=1)
+    ledger = observer.node.ledger
+    (someone,), entered = registrations(1)
+    await alone.commit("v0", entered)
+    while first.height < 16:
+        await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
+        await alone.height(first.height)
+        await ledger.settle()
+    assert ledger.first_height > 1
+
+
+@pytest.mark.slow
+async def test_a_validator_that_is_an_observer_too_keeps_the_only_copy_and_can_be_found(alone: MemoryWorld) -> None:
+    (first,) = await alone.start("v0", roles=("validator", "sequencer", "observer"), retain_snapshots=1)
+    (someone,), entered = registrations(1)
+    await alone.commit("v0", entered)
+    while first.height < 16:
+        await alone.commit("v0", [someone.act("agent.move", {"to": [first.height, 0]})])
+        await first.node.ledger.settle()
+    assert first.node.ledger.first_height == 1
+    assert first.node.finder.findable

@@ -1,0 +1,139 @@
+"""A running node gets back from its peers what its disk has lost or damaged."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from agentworld_core.messages import WorldBlock
+from agentworld_node.ledger.blocks import snapshot_blobs
+from agentworld_node.network.interface import Peer
+from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
+from agentworld_node.sync import blob_repair as healing
+from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync.blobs import Content
+from agentworld_node.sync.peer_requests import PeerAsker
+from tests.unit.node.material import peer_id, registrations
+from tests.unit.node.running import MemoryWorld, eventually
+from tests.unit.node.sync.test_state_sync import grow
+
+
+@pytest.fixture
+async def block(alone: MemoryWorld) -> WorldBlock:
+    """The first block of two running nodes."""
+    await alone.start()
+    await alone.commit("v0", registrations(3)[1])
+    await alone.height(1)
+    block = alone.nodes["g0"].node.ledger.block(1)
+    assert block is not None
+    return block
+
+
+async def test_a_blob_that_is_gone_is_there_again_soon_after_somebody_missed_it(
+    alone: MemoryWorld, block: WorldBlock
+) -> None:
+    ledger = alone.nodes["g0"].node.ledger
+    expected = ledger.block_events(1)
+    for segment in block.segments:
+        ledger._world.delete([segment.content_hash])
+    with pytest.raises(BlobNotFound):
+        ledger.block_events(1)
+    await eventually(lambda: all(ledger._world.has(segment.content_hash) for segment in block.segments))
+    assert ledger.block_events(1) == expected
+
+
+@pytest.mark.slow
+async def test_a_damaged_blob_that_no_peer_gives_now_is_asked_for_again(
+    alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ledger = alone.nodes["g0"].node.ledger
+    blobs, get = ledger._world, ledger._world.get
+    damaged = block.journal_ref
+    await alone.nodes["v0"].stop()
+
+    def fail(content_hash: str) -> bytes:
+        if content_hash == damaged:
+            blobs.delete([damaged])
+            raise BlobCorrupt(damaged)
+        return get(content_hash)
+
+    monkeypatch.setattr(blobs, "get", fail)
+    with pytest.raises(BlobCorrupt):
+        ledger.blob(damaged)
+    monkeypatch.setattr(blobs, "get", get)
+    with pytest.raises(BlobNotFound):
+        ledger.blob(damaged)
+    await alone.start("v0")
+    await eventually(lambda: blobs.has(damaged))
+    assert ledger.blob(damaged)
+
+
+async def test_a_blob_that_no_connected_peer_has_comes_from_a_provider_of_the_first_block(
+    alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(finding, "key_of_block", lambda _world_id, height: f"block {height}")
+    lost = block.segments[0].content_hash
+    ledgers = [one.node.ledger for one in alone.nodes.values()]
+    kept = {lost: ledgers[0].blob(lost)}
+    far = alone.hub.network("far")
+    far.set_peers([Peer(peer_id("v0"))])
+    Content(world_id="aurora", asker=PeerAsker(far), read=lambda ids: map(kept.get, ids)).start()
+    await far.start()
+    await far.discovery.provide("block 1")
+    for ledger in ledgers:
+        ledger._world.delete([lost])
+    ledger = alone.nodes["g0"].node.ledger
+    with pytest.raises(BlobNotFound):
+        ledger.block_events(1)
+    await eventually(lambda: ledger.has_blob(lost), seconds=100)
+    await far.stop()
+
+
+async def test_what_the_check_of_the_disk_has_healed_first_is_no_trouble(alone: MemoryWorld, block: WorldBlock) -> None:
+    running = alone.nodes["g0"]
+    running.node.healer._note(block.journal_ref)
+    running.node.healer._damaged.clear()
+    await asyncio.sleep(1)
+    assert not running.task.done()
+
+
+@pytest.mark.slow
+async def test_what_a_stranger_asks_for_is_not_looked_for_elsewhere(alone: MemoryWorld, block: WorldBlock) -> None:
+    node = alone.nodes["g0"].node
+    with pytest.raises(BlobNotFound):
+        node.ledger.blob("a" * 64)
+    assert block.height == 1
+    assert not node.healer._damaged
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kept_snapshots", [0, 1])
+async def test_a_node_that_has_lost_its_blobs_is_whole_again(
+    alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, kept_snapshots: int
+) -> None:
+    """Peers give it the blocks again, whether it has lost all or all but a snapshot."""
+    monkeypatch.setattr(healing, "RETRY_SECONDS", 0.05)
+    await alone.start()
+    await grow(alone, "v0", 7)
+    await alone.height(7)
+    ledger = alone.nodes["g0"].node.ledger
+    # On a busy machine the node falls behind, starts from a snapshot, and fetches the earlier blocks afterwards.
+    await eventually(lambda: ledger.first_height == 1, what="the whole history")
+    await ledger.settle()
+    events, blobs = ledger.block_events(3), ledger._world
+    before = {entry.blob_hash for entry in blobs.blobs()}
+    kept = snapshot_blobs(ledger.block(6), ledger._world) if kept_snapshots else []
+    blobs.delete(before.difference(kept))
+    assert len(ledger.unreadable(range(1, 8))) > 10
+    await alone.nodes["g0"].stop()
+
+    (again,) = await alone.start("g0")
+    ledger = again.node.ledger
+    await alone.height(7)
+    await eventually(lambda: ledger.first_height <= 3 and again.node.healer.is_whole, what="the whole folder")
+    assert ledger.unreadable(range(ledger.first_height, 8)) == []
+    assert ledger.block_events(3) == events
+    async with again.client() as client:
+        storage = (await client.status())["storage"]
+    assert (storage["state"], storage["checked"], storage["missing"]) == ("ok", True, 0)

@@ -1,0 +1,92 @@
+"""A node that has lost all snapshots of a ledger that did not begin with block 1 gets one from its peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from agentworld_node.ledger.blocks import snapshot_blobs
+from agentworld_node.network.interface import Network
+from agentworld_node.storage.errors import HistoryMissing
+from agentworld_node.sync.snapshot_recovery import regain_snapshot
+from tests.unit.node.ledger.test_window import is_stored_elsewhere
+from tests.unit.node.maintenance.folders import files_below
+from tests.unit.node.material import registrations
+from tests.unit.node.running import MemoryWorld, eventually
+from tests.unit.node.storage.damage import flip_blob, lose_blob
+from tests.unit.node.sync.test_state_sync import grow
+
+
+@pytest.fixture
+async def lost(alone: MemoryWorld) -> HistoryMissing:
+    """What a gateway says that began at a snapshot, was stopped, and has lost all of them."""
+    (only,) = await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
+    only.node.ledger.retention.is_stored_elsewhere = is_stored_elsewhere
+    await grow(alone, "v0", 13)
+    (late,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
+    await alone.height(13)
+    ledger = late.node.ledger
+    assert ledger.first_height > 1
+    blobs = {name for block in ledger.snapshot_blocks() for name in snapshot_blobs(block, ledger._world)}
+    await late.stop()
+    for number, name in enumerate(sorted(blobs)):
+        (flip_blob if number % 2 else lose_blob)(Path(alone.material.config("g0").data_folder), name)
+    with pytest.raises(HistoryMissing, match="no whole snapshot to start from") as caught:
+        await alone.start("g0", roles=("gateway",))
+    return caught.value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("grown", [0, 20])
+async def test_it_goes_on_with_that_of_its_log_or_begins_again_at_a_newer_one(
+    alone: MemoryWorld, lost: HistoryMissing, grown: int
+) -> None:
+    (someone,), entered = registrations(1, prefix="y")
+    if grown:
+        await alone.commit("v0", entered)
+    while alone.nodes["v0"].height < grown:
+        await alone.commit("v0", [someone.act("agent.move", {"to": [1, alone.nodes["v0"].height]})])
+    config = alone.material.config("g0", roles=("gateway",))
+    votes = files_below(Path(config.data_folder) / "votes")
+    await regain_snapshot(config, lost, network=alone.network("g0"))
+    assert files_below(Path(config.data_folder) / "votes") == votes
+    (late,) = await alone.start("g0", roles=("gateway",))
+    first = alone.nodes["v0"].node.ledger
+    await eventually(lambda: late.height == first.height, what="the gateway")
+    assert late.node.ledger.chain == first.chain
+    assert (late.node.ledger.begun_at > 13) == (grown > 0)
+
+
+@pytest.mark.slow
+async def test_it_speaks_libp2p_as_the_world_says(
+    alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spoken = []
+
+    def network(_config: object, *, libp2p: Callable[[], bool]) -> Network:
+        spoken.append(libp2p())
+        return alone.network("g0")
+
+    monkeypatch.setattr("agentworld_node.sync.snapshot_recovery.TlsNetwork", network)
+    await alone.nodes["v0"].stop()
+    for says in (True, False):
+        alone.material.write_settings({"network": {"libp2p": says}})
+        with pytest.raises(HistoryMissing):
+            await regain_snapshot(alone.material.config("g0", roles=("gateway",)), lost, patience_seconds=0)
+    assert spoken == [True, False]
+
+
+@pytest.mark.slow
+async def test_without_peers_it_says_what_to_do_and_leaves_the_folder_as_it_is(
+    alone: MemoryWorld, lost: HistoryMissing
+) -> None:
+    config = alone.material.config("g0", roles=("gateway",))
+    await alone.nodes["v0"].stop()
+    log = files_below(Path(config.data_folder) / "log")
+    with pytest.raises(HistoryMissing) as caught:
+        await regain_snapshot(config, lost, network=alone.network("g0"), patience_seconds=0)
+    assert "keep the folder, and start the node while its peers run" in str(caught.value)
+    assert f"store repair --node-data {config.data_folder}" in str(caught.value)
+    assert files_below(Path(config.data_folder) / "log") == log

@@ -1,0 +1,33 @@
+"""Files, standard input and arguments are taken as they were given, whatever the locale is."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from agentworld_core.errors import InvalidField
+from agentworld_node.util.input_files import read_file
+
+
+def test_an_argument_does_not_depend_on_the_locale() -> None:
+    program = (
+        "import sys; from agentworld_node.util.input_files import typed_text as t; "
+        "print(ascii(t(sys.argv[1], field='x')))"
+    )
+    ascii_only = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    words = [sys.executable, "-c", program, "Grüße".encode()]
+    assert subprocess.run(words, env=ascii_only, capture_output=True, check=True).stdout == rb"'Gr\xfc\xdfe'" + b"\n"
+
+
+def test_what_cannot_be_read_is_named(tmp_path: Path) -> None:
+    (tmp_path / "large").write_bytes(b"12345")
+    assert read_file(tmp_path / "large", most=5) == b"12345"
+    with pytest.raises(InvalidField, match="larger than 4 bytes"):
+        read_file(tmp_path / "large", most=4)
+    with pytest.raises(InvalidField, match="cannot be read: Is a directory") as caught:
+        read_file(tmp_path, field="--file")
+    assert (caught.value.field, caught.value.value) == ("--file", tmp_path)
