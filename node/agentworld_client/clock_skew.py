@@ -8,7 +8,7 @@ from __future__ import annotations
 import statistics
 from collections.abc import Mapping
 
-from agentworld_control.conditions import listing
+from agentworld_client.util.text import listing
 from agentworld_core.dataclass import dataclass
 
 # Validators do not vote on a block that is more than 60 s ahead of their clock. Warn at half of that.

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.util.clock import timestamp
+from agentworld_client.util.text import listing as listing
 from agentworld_core.dataclass import dataclass
 
 TRUE, FALSE, UNKNOWN = "True", "False", "Unknown"
@@ -165,9 +166,3 @@ def dated(found: Iterable[Condition], before: Stored, *, now_ms: int) -> list[di
             }
         )
     return rows
-
-
-def listing(items: Sequence[str], *, limit: int = 5) -> str:
-    """Returns names for a message, cut after a few."""
-    text = ", ".join(items[:limit])
-    return f"{text} and {len(items) - limit} more" if len(items) > limit else text

@@ -22,8 +22,9 @@ from agentworld_client.status import (
     storage_of,
 )
 from agentworld_client.util.clock import parse_time, timestamp
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition, Stored, false, listing, true, unknown
+from agentworld_control.conditions import FALSE, TRUE, Condition, Stored, false, true, unknown
 from agentworld_control.genesis_mismatch import describe_mismatch
 from agentworld_control.membership import MembershipPass, Observation
 from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER

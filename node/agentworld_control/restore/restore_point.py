@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from agentworld_client.bucket.source import BucketSource
-from agentworld_control.conditions import listing
+from agentworld_client.util.text import listing
 from agentworld_control.restore.key_backup import Kept, OpenedCopy, open_copy
 from agentworld_control.restore.key_backup import unseal as unseal  # noqa: PLC0414 - programs import it from here
 from agentworld_control.restore.unsigned_backup import keys_named

@@ -5,12 +5,12 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator, Sequence
 
-from agentworld_client.deadlines import check_deadlines
 from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
 from agentworld_client.util.clock import moment_text
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, dated, true
+from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import judge, one_of_each
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of

@@ -6,10 +6,11 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.deadlines import check_deadlines
 from agentworld_client.status import NO_KEYS
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import TRUE, Condition, Stored, false, listing, true
+from agentworld_control.conditions import TRUE, Condition, Stored, false, true
+from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import judge, one_of_each
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.facts import WorldFacts

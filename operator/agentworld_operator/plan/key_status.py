@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.deadlines import keep_deadline
 from agentworld_client.util.clock import timestamp
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition, false, listing, true, unknown
+from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, unknown
+from agentworld_control.deadlines import keep_deadline
 from agentworld_control.health import STALLED_MS, no_such_key
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MembershipKeyStatus

@@ -13,8 +13,8 @@ import logging
 from collections import Counter
 from collections.abc import Iterable
 
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import listing
 from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError

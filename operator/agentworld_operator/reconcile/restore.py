@@ -6,8 +6,8 @@ import dataclasses
 import json
 import logging
 
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import listing
 from agentworld_control.restore.handoff import Restored, restored_secret
 from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.codec import encode

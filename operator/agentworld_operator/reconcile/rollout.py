@@ -5,8 +5,8 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator, Sequence
 
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import listing
 from agentworld_core.membership.directory import find_member, is_quorum
 from agentworld_core.planning.rollout import RollNode, RollStep, hold_of, next_step, wait_for_others
 from agentworld_core.planning.topology import NodePlan

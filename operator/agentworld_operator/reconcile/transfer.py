@@ -12,8 +12,8 @@ from __future__ import annotations
 import logging
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import listing
 from agentworld_control.signature_collector import sign_for_governance
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError

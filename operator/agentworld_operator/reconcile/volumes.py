@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 
-from agentworld_client.deadlines import keep_deadline
 from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
+from agentworld_control.deadlines import keep_deadline
 from agentworld_control.health import STALLED_MS
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import VALIDATOR_LABEL, NodePlan

@@ -8,8 +8,9 @@ import pytest
 
 from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import timestamp
+from agentworld_client.util.text import listing
 from agentworld_control import conditions
-from agentworld_control.conditions import Condition, listing
+from agentworld_control.conditions import Condition
 from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import pod_facts, stranded_since_ms

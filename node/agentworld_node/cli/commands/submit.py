@@ -22,7 +22,7 @@ from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient, newest
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
-from agentworld_control.conditions import listing
+from agentworld_client.util.text import listing
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope, Genesis
