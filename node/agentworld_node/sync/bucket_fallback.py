@@ -1,4 +1,8 @@
-"""Return of a world whose blocks no node has any more: from the copy in its bucket."""
+"""Restore blocks from the bucket when no peer has them.
+
+This is the last resort of block sync, for example after all nodes have lost their volumes. A node with an empty ledger
+first tries to start from a snapshot in the bucket, and then downloads the blocks after it.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +19,14 @@ from agentworld_node.sync.state_sync import SnapshotStart
 log = logging.getLogger(__name__)
 
 PATIENCE_SECONDS = 10.0
-"""Before that, nodes may only be starting; they give blocks faster, and have newer ones."""
+"""Delay before each attempt. Peers may just be starting, and they deliver newer blocks faster than the bucket."""
 SNAPSHOT_TRIES = 3
-"""So often a snapshot is asked for. One may be damaged for good, and the blocks alone are enough."""
+"""Attempts to start from a snapshot. A snapshot may be permanently damaged, and the blocks alone are sufficient."""
 
 
 @dataclass(eq=False, kw_only=True)
 class LastCopy:
-    """The bucket as one more peer of a node that lacks blocks which are known to exist."""
+    """Source of blocks for a node that knows of committed blocks which no peer can deliver."""
 
     ledger: Ledger
     bucket: Bucket
@@ -34,25 +38,31 @@ class LastCopy:
 
     @property
     def may_help(self) -> bool:
-        """True until the bucket has given all that it has, or has said that it has nothing."""
+        """Return whether the bucket is reachable and may still hold blocks that the node is missing."""
         return self._has_more and self.bucket.is_there
 
     @property
     def gives(self) -> bool:
-        """True from the first block that the bucket gives until it has said that there are no more.
+        """Return whether a restore from the bucket is in progress.
 
-        Whoever makes blocks before that makes others in the place of those that are still there.
+        Validators must not commit blocks meanwhile, because the new blocks would conflict with the blocks that are
+        still in the bucket.
         """
         return self._gives and self.bucket.is_there
 
     async def regain(self, start: int) -> Sequence[BlockBundle]:
-        """Returns some blocks from a height on; none where the ledger now begins behind them, or there are none yet."""
+        """Return the next blocks from height ``start`` on.
+
+        The result is empty if it is too early to ask, if the bucket delivered no blocks, or if the ledger has just
+        started from a snapshot.
+        """
         now = asyncio.get_running_loop().time()
         if self._ask_at is None:
             self._ask_at = now + PATIENCE_SECONDS
         if now < self._ask_at:
             return ()
-        gave, self._gives = self._gives, True  # before the ledger has begun
+        # Set before the request, because starting from a snapshot already changes the ledger.
+        gave, self._gives = self._gives, True
         if self.ledger.height == 0 and self._tries > 0 and not self.bucket.problem:
             has_begun = await self.bucket.ask(self.snapshots.begin_in_bucket)
             self._tries -= has_begun is None
