@@ -38,7 +38,7 @@ from agentworld_node.keyring import NodeKeyring
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
 from agentworld_node.storage.errors import BucketUnavailable
-from agentworld_node.sync.bucket_fallback import LastCopy
+from agentworld_node.sync.bucket_fallback import BucketFallback
 from agentworld_node.sync.peer_requests import PeerAsker, question_of
 from agentworld_node.sync.presence import Presence
 from agentworld_node.util.aio import rest
@@ -112,7 +112,7 @@ class Synchronizer:
     """Keeps the evidence against a validator that has signed both sides of a conflict."""
     add: Callable[[BlockBundle], Awaitable[None]] | None = None
     """Commits the next block without executing it; None where the ledger executes."""
-    last_copy: LastCopy | None = None
+    last_copy: BucketFallback | None = None
     """Gives the blocks that no node has any more."""
     pruned: PrunedHistory | None = None
     """Reads the blocks that this node has pruned, for peers that ask for them."""
@@ -157,7 +157,7 @@ class Synchronizer:
 
         That is over for good, as whoever decides blocks is a moment behind each time that others decide one.
         """
-        gives = self.last_copy is not None and self.last_copy.gives
+        gives = self.last_copy is not None and self.last_copy.is_restoring
         self._lost_blocks = self._lost_blocks and (self.ledger.height < self._reached or gives)
         return self._lost_blocks
 
@@ -324,7 +324,7 @@ class Synchronizer:
         self.gone = gone
         if self.last_copy is not None and self.lost_blocks and self.ledger.height < start:
             with suppress(AgentWorldError):  # whoever gave a wrong block is named there
-                await self._apply(tuple(await self.last_copy.regain(start)))
+                await self._apply(tuple(await self.last_copy.fetch_blocks(start)))
             self.from_copy |= self.ledger.height >= start
         if self.ledger.failure is not None:
             raise self.ledger.failure

@@ -18,23 +18,23 @@ from agentworld_node.sync.state_sync import SnapshotStart
 
 log = logging.getLogger(__name__)
 
-PATIENCE_SECONDS = 10.0
+RETRY_DELAY_SECONDS = 10.0
 """Delay before each attempt. Peers may just be starting, and they deliver newer blocks faster than the bucket."""
 SNAPSHOT_TRIES = 3
 """Attempts to start from a snapshot. A snapshot may be permanently damaged, and the blocks alone are sufficient."""
 
 
 @dataclass(eq=False, kw_only=True)
-class LastCopy:
+class BucketFallback:
     """Source of blocks for a node that knows of committed blocks which no peer can deliver."""
 
     ledger: Ledger
     bucket: Bucket
     snapshots: SnapshotStart
-    _ask_at: float | None = None
+    _next_attempt_at: float | None = None
     _has_more: bool = True
     _tries: int = SNAPSHOT_TRIES
-    _gives: bool = False
+    _restoring: bool = False
 
     @property
     def may_help(self) -> bool:
@@ -42,37 +42,37 @@ class LastCopy:
         return self._has_more and self.bucket.is_there
 
     @property
-    def gives(self) -> bool:
+    def is_restoring(self) -> bool:
         """Return whether a restore from the bucket is in progress.
 
         Validators must not commit blocks meanwhile, because the new blocks would conflict with the blocks that are
         still in the bucket.
         """
-        return self._gives and self.bucket.is_there
+        return self._restoring and self.bucket.is_there
 
-    async def regain(self, start: int) -> Sequence[BlockBundle]:
+    async def fetch_blocks(self, first_height: int) -> Sequence[BlockBundle]:
         """Return the next blocks from height ``start`` on.
 
         The result is empty if it is too early to ask, if the bucket delivered no blocks, or if the ledger has just
         started from a snapshot.
         """
         now = asyncio.get_running_loop().time()
-        if self._ask_at is None:
-            self._ask_at = now + PATIENCE_SECONDS
-        if now < self._ask_at:
+        if self._next_attempt_at is None:
+            self._next_attempt_at = now + RETRY_DELAY_SECONDS
+        if now < self._next_attempt_at:
             return ()
         # Set before the request, because starting from a snapshot already changes the ledger.
-        gave, self._gives = self._gives, True
+        was_restoring, self._restoring = self._restoring, True
         if self.ledger.height == 0 and self._tries > 0 and not self.bucket.problem:
-            has_begun = await self.bucket.ask(self.snapshots.begin_in_bucket)
-            self._tries -= has_begun is None
-            if has_begun:
+            started = await self.bucket.ask(self.snapshots.begin_in_bucket)
+            self._tries -= started is None
+            if started:
                 self._has_more = True
                 return ()
-        found = await self.bucket.ask(lambda source: source.blocks(start))
-        self._has_more, self._gives = bool(found), gave if found is None else bool(found)
-        if not found:
-            self._ask_at = now + PATIENCE_SECONDS
+        blocks = await self.bucket.ask(lambda source: source.blocks(first_height))
+        self._has_more, self._restoring = bool(blocks), was_restoring if blocks is None else bool(blocks)
+        if not blocks:
+            self._next_attempt_at = now + RETRY_DELAY_SECONDS
             return ()
-        log.info("blocks from %d on are taken from the bucket: no node has them", start)
-        return found
+        log.info("blocks from %d on are taken from the bucket: no node has them", first_height)
+        return blocks

@@ -149,7 +149,7 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
     *,
     is_damaged: bool,
 ) -> None:
-    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     (node,) = await alone.start("v0")
     use(node, tmp_path)
@@ -178,7 +178,7 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
 async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
     held = asyncio.Event()
     monkeypatch.setattr(history.History, "complete", lambda _: held.wait())
     await filling.stop()
@@ -250,7 +250,7 @@ async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
 async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a_bucket_of_its_own(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
     monkeypatch.setattr(validator, "AWAY_SECONDS", 0.05)
     new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-9")
     monkeypatch.setattr(
@@ -294,7 +294,7 @@ def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
 async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_the_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reached: int
 ) -> None:
-    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
         use(world.nodes["v0"], tmp_path)
@@ -319,7 +319,7 @@ async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_th
 async def test_a_member_that_comes_back_late_with_newer_blocks_than_the_bucket_keeps_them(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_copy, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
         use(world.nodes["v0"], tmp_path)
