@@ -20,7 +20,7 @@ from agentworld_core.world import state
 from agentworld_core.world.errors import REFUSALS
 from agentworld_core.world.events import EVENT_KINDS
 from agentworld_core.world.kernel import StepInput, step
-from agentworld_core.world.modules import state_records as records
+from agentworld_core.world.modules import state_records
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.tree import Tree
 from tests.unit.core.world.agents import signer
@@ -84,7 +84,7 @@ def sections() -> dict[str, str]:
     world, happened = _example()
     return {
         "events": "\n".join(_events(happened)),
-        "keys": "\n".join([*_keys(state, world), *_keys(records, world)]),
+        "keys": "\n".join([*_keys(state, world), *_keys(state_records, world)]),
         "refusals": "\n".join(f"- `{code}`: {why}" for code, why in REFUSALS.items()),
     }
 

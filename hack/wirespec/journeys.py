@@ -18,13 +18,10 @@ from agentworld_node.api.limits import MAX_BODY_BYTES
 from agentworld_node.consensus import omissions, validator
 from agentworld_node.gateway import gateway
 from agentworld_node.ledger.records import RECORD_LIMIT
-from agentworld_node.membership import draft_exchange as board
-from agentworld_node.membership import service as membership
+from agentworld_node.membership import draft_exchange, service
 from agentworld_node.membership.revocation_sync import CHECKPOINT_LIMIT
 from agentworld_node.network.interface import Limits
-from agentworld_node.sync import block_sync as blocks
-from agentworld_node.sync import peer_discovery as finding
-from agentworld_node.sync import signed_set
+from agentworld_node.sync import block_sync, peer_discovery, signed_set
 
 DHT, GOSSIP, HTTP = "Value of a lookup", "gossip", "HTTP"
 ROW, BLOB, ACTION = "Row of an SQLite file", "Blob", "Part of an action"
@@ -55,21 +52,21 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     "omissions": (Journey(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
     "vote": (Journey(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (
-        Journey(GOSSIP, "`aw.<world>.head`", blocks.HEAD_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.head`", block_sync.HEAD_LIMIT),
         Journey(HTTP, "`GET /v1/head`"),
     ),
     "directory": (
-        Journey(GOSSIP, "`aw.<world>.membership`", membership.MESSAGE_LIMIT),
-        Journey(GOSSIP, "`aw.<world>.membership.draft`", board.BYTES_PER_KEY),
-        Journey(HTTP, "`POST /v1/drafts`", board.BYTES_PER_KEY),
+        Journey(GOSSIP, "`aw.<world>.membership`", service.MESSAGE_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
+        Journey(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
         Journey(HTTP, "`POST /control/v1/directories`", MAX_BODY_BYTES),
         Journey(HTTP, "`GET /v1/directories/{epoch}`"),
         Journey(BLOB, "with the block that carried it", RECORD_LIMIT),
     ),
     "revocation": (
-        Journey(GOSSIP, "`aw.<world>.membership.revoke`", membership.MESSAGE_LIMIT),
-        Journey(GOSSIP, "`aw.<world>.membership.draft`", board.BYTES_PER_KEY),
-        Journey(HTTP, "`POST /v1/drafts`", board.BYTES_PER_KEY),
+        Journey(GOSSIP, "`aw.<world>.membership.revoke`", service.MESSAGE_LIMIT),
+        Journey(GOSSIP, "`aw.<world>.membership.draft`", draft_exchange.BYTES_PER_KEY),
+        Journey(HTTP, "`POST /v1/drafts`", draft_exchange.BYTES_PER_KEY),
         Journey(HTTP, "`POST /control/v1/revocations`", MAX_BODY_BYTES),
         Journey(ROW, "`statements` of `world.sqlite`", RECORD_LIMIT),
     ),
@@ -96,7 +93,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
     ),
     "evidence": (Journey(HTTP, "`GET /v1/evidence`"),),
     "writer_transfer": (Journey(HTTP, "`POST /control/v1/writer`", MAX_BODY_BYTES),),
-    "log_start": (Journey(DHT, "where the directories are", finding.EPOCHS_LIMIT),),
+    "log_start": (Journey(DHT, "where the directories are", peer_discovery.EPOCHS_LIMIT),),
     "stored_vote": (Journey(ROW, "`signed` of `votes.sqlite`, before the vote is sent", RECORD_LIMIT),),
 }
 """The ways of each message, but for the requests between nodes."""

@@ -20,13 +20,13 @@ from agentworld_core.messages import GENESIS_LIMIT, ActionEnvelope
 from agentworld_core.signing import signed_bytes
 from agentworld_core.world import errors as world_errors
 from agentworld_core.world.actions import action_id_of, envelope_id
-from agentworld_node.network import interface as port
+from agentworld_node.network import interface
 from agentworld_node.storage import errors as storage_errors
 from wirespec.journeys import GOSSIP, HTTP, JOURNEYS, NETWORK, REQUESTS, SIGNERS, WORDS
 from wirespec.samples import signer, worked_action
 from wirespec.schema import Message, all_messages
 
-_REACH_PEERS: tuple[ModuleType, ...] = (core_errors, ledger_errors, world_errors, omissions, port, storage_errors)
+_REACH_PEERS: tuple[ModuleType, ...] = (core_errors, ledger_errors, world_errors, omissions, interface, storage_errors)
 _COMMON = {
     "world_id": "world that it belongs to",
     "height": "height of the block",

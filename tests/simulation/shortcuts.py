@@ -10,7 +10,7 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_control import membership as membership_driver
+from agentworld_control import membership
 from agentworld_core import codec, native, signing
 from agentworld_core.consensus import certificates
 from agentworld_core.hashing import digest
@@ -42,7 +42,7 @@ def verify_quickly(public_key: bytes, signature: bytes, data: bytes) -> bool:
 def install(replace: Callable[[Any, str, Any], None]) -> None:
     """Puts remembering and quicker versions in the place of the functions that cost most."""
     replace(signing.Ed25519Signer, "sign", sign_quickly)
-    for module in (signing, certificates, directory, drafts, membership_driver, actions):
+    for module in (signing, certificates, directory, drafts, membership, actions):
         replace(module, "verify_bytes", verify_quickly)
     replace(native, "accept_actions", lambda encodings, *_: [False] * len(encodings))  # which knows real ones only
     replace(certificates, "verify", functools.lru_cache(REMEMBERED)(signing.verify))

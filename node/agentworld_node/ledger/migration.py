@@ -36,7 +36,7 @@ from agentworld_node.ledger.blocks import (
 )
 from agentworld_node.ledger.records import EVIDENCE, RECORD_LIMIT, REVOCATION, LogStart
 from agentworld_node.ledger.resume_point import ResumePoint
-from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, VotesMissing, typed_errors
 from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.startup_progress import StartupProgress
@@ -69,7 +69,7 @@ _LEGACY_PINS = {
 }
 _BLOCK = b"\x96\x0d"
 """How an encoded block begins."""
-_STATEMENTS = {former.REVOCATION: REVOCATION, former.EVIDENCE: EVIDENCE}
+_STATEMENTS = {format_v1.REVOCATION: REVOCATION, format_v1.EVIDENCE: EVIDENCE}
 
 
 @dataclass(frozen=True)
@@ -106,7 +106,7 @@ def take_over(
         if job.position.is_resumed:
             log.warning("resuming the migration of %s", folder)
         else:
-            log.warning("%s", former.migration_notice(folder))
+            log.warning("%s", format_v1.migration_notice(folder))
         job.report("copying votes")
         if not new_votes:
             take_votes(folder, votes)
@@ -116,12 +116,12 @@ def take_over(
 
 def _legacy_identity(folder: Path) -> str:
     """Return a hash that changes when the log or the index of format 1 is replaced, or an old release writes to it."""
-    paths = [*former.segments(folder, former.LOG), folder / former.INDEX]
+    paths = [*format_v1.segments(folder, format_v1.LOG), folder / format_v1.INDEX]
     return content_id(" ".join(LOCAL_FILES.identity(path) for path in paths if path.exists()).encode())
 
 
 def _move_blobs(folder: Path, job: _Job) -> None:
-    places = former.blob_places(folder)
+    places = format_v1.blob_places(folder)
     names = [place.name for place in places]
     last_copied, total = job.position.get("blobs"), job.position.get("blob_places", len(places))
     copied = names.index(last_copied) + 1 if last_copied in names else 0
@@ -133,7 +133,7 @@ def _move_blobs(folder: Path, job: _Job) -> None:
             _take_blobs(place, job.world)
         # A pack that stays may mark a blob as deleted that a later pack stores again. If the migration had to start
         # again without the later pack, it would lose that blob.
-        may_delete = may_delete and former.try_remove(place)
+        may_delete = may_delete and format_v1.try_remove(place)
         if not may_delete and index >= copied:
             job.position.save(blobs=place.name)
 
@@ -143,7 +143,7 @@ def fill(folder: Path, world: WorldFile) -> None:
     job = _Job(_MIGRATING, world, ResumePoint(world, source=""), StartupProgress(log_level=logging.DEBUG))
     if (folder / WORLD).exists():  # taking over was interrupted
         _copy_blobs(folder / WORLD, job)
-    for place in former.blob_places(folder):
+    for place in format_v1.blob_places(folder):
         _take_blobs(place, world)
     _take_blocks(folder, job)
 
@@ -161,7 +161,7 @@ def rescue(damaged: Path, world: WorldFile, *, source: str = "", progress: Start
         with job.batch():
             for table in ("facts", "statements", "directories", "snapshots", "pins", "pinned"):
                 with _left_out(f"a part of the table {table}"):
-                    for row in former.rows(damaged, f"SELECT * FROM {table}"):  # noqa: S608
+                    for row in format_v1.rows(damaged, f"SELECT * FROM {table}"):  # noqa: S608
                         world.insert(table, [row])
     _copy_blobs(damaged, job)
     if job.position.get("rows_are_intact") is None:
@@ -190,8 +190,8 @@ def _copy_index(damaged: Path, job: _Job) -> bool:
         _copy_blocks(damaged, _BLOCKS, job)
         _copy_receipts(damaged, _RECEIPTS, job)
         for table in ("directories", "snapshots"):
-            job.world.insert(table, former.rows(damaged, f"SELECT * FROM {table}"))  # noqa: S608
-    except former.Unreadable as error:
+            job.world.insert(table, format_v1.rows(damaged, f"SELECT * FROM {table}"))  # noqa: S608
+    except format_v1.Unreadable as error:
         log.warning("deriving the index of blocks from their contents, because it is damaged: %s", error)
         return False
     return not has_gap(job.world)
@@ -214,17 +214,17 @@ def _derive_index(damaged: Path, job: _Job) -> None:
 
 def _copy_blocks(source: Path, query: str, job: _Job) -> None:
     last_height = _highest(source, "blocks", "height")
-    for rows in _batches(former.rows(source, query, job.position.get("blocks", 0))):
+    for rows in _batches(format_v1.rows(source, query, job.position.get("blocks", 0))):
         job.report("copying blocks", rows[0][0], last_height)
         with job.batch(blocks=rows[-1][0]):
             job.world.insert("blocks", rows)
 
 
 def _copy_receipts(source: Path, query: str, job: _Job) -> None:
-    for rows in _batches(former.rows(source, query, job.position.get("receipts", ""))):
+    for rows in _batches(format_v1.rows(source, query, job.position.get("receipts", ""))):
         last_id = rows[-1][0]
         if not isinstance(last_id, bytes):
-            raise former.Unreadable("a receipt has no action id")
+            raise format_v1.Unreadable("a receipt has no action id")
         with job.batch(receipts=last_id.hex()):
             job.world.insert("receipts", rows)
         # Action ids are hashes, so their first byte shows how far the copy is.
@@ -242,8 +242,8 @@ def _forget_incomplete(job: _Job) -> None:
 def _highest(source: Path, table: str, column: str) -> int:
     """Return the highest key of a table, or 0 if it cannot be read; progress is then shown without a percentage."""
     try:
-        ((highest,),) = former.rows(source, f"SELECT max({column}) FROM {table}")  # noqa: S608
-    except former.Unreadable:
+        ((highest,),) = format_v1.rows(source, f"SELECT max({column}) FROM {table}")  # noqa: S608
+    except format_v1.Unreadable:
         return 0
     return int(highest or 0)
 
@@ -253,11 +253,11 @@ def _readable(damaged: Path, table: str, number: str, *, after: int) -> Iterator
     at, step = after + 1, 1
     while step < _MAX_STEP:
         try:
-            for row in former.rows(damaged, f"SELECT * FROM {table} WHERE {number} >= ? ORDER BY {number}", at):  # noqa: S608
+            for row in format_v1.rows(damaged, f"SELECT * FROM {table} WHERE {number} >= ? ORDER BY {number}", at):  # noqa: S608
                 at, step = row[0] + 1, 1
                 yield row
             return
-        except former.Unreadable as error:
+        except format_v1.Unreadable as error:
             if step == 1:
                 log.warning("a part of the table %s behind %d cannot be read: %s", table, at, error)
             at, step = at + step, 2 * step
@@ -280,24 +280,26 @@ def _left_out(what: str) -> Iterator[None]:
     """Goes on without what cannot be read."""
     try:
         yield
-    except former.Unreadable as error:
+    except format_v1.Unreadable as error:
         log.warning("%s cannot be read, and is left out: %s", what, error)
 
 
 def take_votes(folder: Path, votes: VotesFile) -> None:
     """Brings what a node has signed into this file; raises VotesMissing when that is not known."""
-    found = former.segments(folder, former.VOTES)
+    found = format_v1.segments(folder, format_v1.VOTES)
     if not found:
-        has_log = former.segments(folder, former.LOG) or not former.blob_places(folder)
-        if not has_log or any(record.kind == former.VOTE_LOG for record in former.log_records(folder, former.LOG)):
-            raise VotesMissing(folder / former.VOTES)
+        has_log = format_v1.segments(folder, format_v1.LOG) or not format_v1.blob_places(folder)
+        if not has_log or any(
+            record.kind == format_v1.VOTE_LOG for record in format_v1.log_records(folder, format_v1.LOG)
+        ):
+            raise VotesMissing(folder / format_v1.VOTES)
         return
     known, signed, last = set(votes.above(0)), [], int(found[0].stem) - 1
-    for record in former.log_records(folder, former.VOTES):
+    for record in format_v1.log_records(folder, format_v1.VOTES):
         if record.synced > last:  # else what is missing was never finished, and never sent
-            raise VotesMissing(folder / former.VOTES, f"record {last + 1} is damaged")
+            raise VotesMissing(folder / format_v1.VOTES, f"record {last + 1} is damaged")
         last, height = record.sequence, int.from_bytes(record.data[:8], "big")
-        signed.append(Signed(height, PROPOSAL if record.kind == former.PROPOSAL else VOTE, record.data[8:]))
+        signed.append(Signed(height, PROPOSAL if record.kind == format_v1.PROPOSAL else VOTE, record.data[8:]))
     if new := [one for one in signed if one not in known]:
         votes.put(*new)
 
@@ -324,7 +326,7 @@ def _parts(items: Iterable[_Item], *, max_items: int = sys.maxsize) -> Iterator[
 
 
 def _take_blobs(place: Path, world: WorldFile) -> None:
-    for part in _parts(former.blobs_in(place)):
+    for part in _parts(format_v1.blobs_in(place)):
         blobs: dict[str, bytes] = {}
         for blob in part:
             blobs.pop(blob.blob_hash, None)
@@ -358,17 +360,17 @@ def _is_part(blob_hash: str, of: str, data: Mapping[str, bytes]) -> bool:
 
 def _take_blocks(folder: Path, job: _Job) -> None:
     """Takes all but blobs and votes: the rows that there are, and from the log what these lack."""
-    world, index, pins = job.world, folder / former.INDEX, folder / former.PINS
+    world, index, pins = job.world, folder / format_v1.INDEX, folder / format_v1.PINS
     if index.exists():
-        with _left_out(f"{former.INDEX} of an earlier release"):
+        with _left_out(f"{format_v1.INDEX} of an earlier release"):
             # Blocks come last. The log supplies the receipts and the directory only of a block that has no row yet.
             _copy_receipts(index, _LEGACY_RECEIPTS, job)
-            world.insert("directories", former.rows(index, _LEGACY_DIRECTORIES))
+            world.insert("directories", format_v1.rows(index, _LEGACY_DIRECTORIES))
             _copy_blocks(index, _LEGACY_BLOCKS, job)
     if pins.exists():
-        with _left_out(f"{former.PINS} of an earlier release"), world.transaction():
+        with _left_out(f"{format_v1.PINS} of an earlier release"), world.transaction():
             for table, query in _LEGACY_PINS.items():
-                world.insert(table, former.rows(pins, query))
+                world.insert(table, format_v1.rows(pins, query))
     _forget_incomplete(job)
     lowest, begun_at = _take_log(folder, job)
     job.report("checking snapshots")
@@ -392,10 +394,10 @@ def _take_log(folder: Path, job: _Job) -> tuple[int, Sequence[int]]:
 
     These are more than one when nobody had the next block any more, and the node went on behind a gap.
     """
-    spans, segments = job.world.spans(), former.segments(folder, former.LOG)
+    spans, segments = job.world.spans(), format_v1.segments(folder, format_v1.LOG)
     scan = _LogScan(**job.position.get("log", {}))
     for segment in segments[scan.segments :]:
-        for part in _parts(former.segment_records(segment)):
+        for part in _parts(format_v1.segment_records(segment)):
             with job.world.transaction():
                 for record in part:
                     job.report("reading the block log", scan.segments, len(segments))
@@ -406,27 +408,27 @@ def _take_log(folder: Path, job: _Job) -> tuple[int, Sequence[int]]:
     return (scan.lowest, scan.begun_at) if scan.has_start else (1, [])
 
 
-def _take_record(record: former.Record, world: WorldFile, scan: _LogScan, spans: Sequence[tuple[int, int]]) -> None:
+def _take_record(record: format_v1.Record, world: WorldFile, scan: _LogScan, spans: Sequence[tuple[int, int]]) -> None:
     """Store a record of the log, unless it is a block within the ``spans`` of heights that have rows already."""
     kind, data = record.kind, record.data
-    if kind in (former.COMMIT, former.HISTORY):
+    if kind in (format_v1.COMMIT, format_v1.HISTORY):
         # Only the block, which is the first part of the bundle.
         _, _, height, *_ = cbor2.load(BytesIO(data[len(BUNDLE_HEAD) :]))
         scan.lowest = min(scan.lowest, height)
         if not any(first <= height <= end for first, end in spans):
             _put(world, decode(BlockBundle, data, limit=RECORD_LIMIT))
-        if kind == former.COMMIT:
+        if kind == format_v1.COMMIT:
             if scan.may_begin and height != scan.last + 1:
                 scan.begun_at.append(height)
                 world.put_snapshot(height)
             scan.last, scan.may_begin = height, False
-    elif kind == former.LOG_START:
+    elif kind == format_v1.LOG_START:
         scan.may_begin = scan.has_start = True
         start = decode(LogStart, data, limit=RECORD_LIMIT)
         world.note(**{GENESIS: start.genesis_hash})
         for one in start.directories:
             world.put_directory(DirectoryRow(one.epoch, one.content_hash, one.effective_height))
-    elif kind == former.SNAPSHOT:
+    elif kind == format_v1.SNAPSHOT:
         world.put_snapshot(cbor2.loads(data)[1])
     elif kind in _STATEMENTS:
         world.put_statement(_STATEMENTS[kind], data)

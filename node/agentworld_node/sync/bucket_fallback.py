@@ -51,7 +51,7 @@ class BucketFallback:
         return self._restoring and self.bucket.is_there
 
     async def fetch_blocks(self, first_height: int) -> Sequence[BlockBundle]:
-        """Return the next blocks from height ``start`` on.
+        """Return the next blocks from ``first_height`` on.
 
         The result is empty if it is too early to ask, if the bucket delivered no blocks, or if the ledger has just
         started from a snapshot.

@@ -24,8 +24,7 @@ from agentworld_core.manifests.delivery_spec import (
     WebSink,
 )
 from agentworld_core.planning.node_config import LeaseConfig, NodeSettings
-from agentworld_node.alerts import delivery, queue
-from agentworld_node.alerts import service as alerts
+from agentworld_node.alerts import delivery, queue, service
 from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.queue import AlertQueue, Letter
 from agentworld_node.alerts.service import Alerts
@@ -121,7 +120,7 @@ def all_delivered(path: Path) -> bool:
 
 def main(path: Path, url: str) -> None:
     """Begins one life after the other."""
-    delivery.LOOK_SECONDS = alerts.LOOK_SECONDS = 0.01
+    delivery.LOOK_SECONDS = service.LOOK_SECONDS = 0.01
     queue.LONGEST_SILENCE_MS = 1000  # what was refused for minutes is not to wait for minutes more
     logging.disable()
     rng = random.Random(14)

@@ -15,7 +15,7 @@ from obstore.store import LocalStore
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.world_spec import StorageSpec
-from agentworld_node.backup import index as bucket_index
+from agentworld_node.backup import index
 from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.pruning import Pruner
 from agentworld_node.backup.uploader import Bucket
@@ -33,7 +33,7 @@ def create_pruner(folder: Path, ledger: Ledger, monkeypatch: pytest.MonkeyPatch)
     use_small_pages(monkeypatch)
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: LocalStore(folder / "bucket", mkdir=True))
     monkeypatch.setattr("agentworld_node.backup.uploader.AGAIN_SECONDS", 0.0)
-    monkeypatch.setattr(bucket_index, "AGAIN_SECONDS", 0.0)
+    monkeypatch.setattr(index, "AGAIN_SECONDS", 0.0)
     settings = settings_of(storage=StorageSpec(object_store=SPEC, prune_to_bucket=True), secrets_folder=str(folder))
     bucket = Bucket(ledger=ledger, settings=settings)
     return Pruner(ledger=ledger, bucket=bucket, pruned=PrunedHistory(ledger=ledger, bucket=bucket))

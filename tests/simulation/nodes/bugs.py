@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from agentworld_client.util import clock
-from agentworld_control import membership as membership_driver
+from agentworld_control import membership
 from agentworld_core.alerts.commands import check_command
 from agentworld_core.alerts.redelivery import RedeliveryPolicy
 from agentworld_core.codec import encode_value
@@ -42,7 +42,7 @@ from agentworld_node.membership.draft_exchange import Board
 from agentworld_node.membership.revocation_sync import RevocationComparer
 from agentworld_node.membership.service import MembershipRole, SharedRevocations
 from agentworld_node.storage.votes_file import Signed, VotesFile
-from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.block_sync import Synchronizer
 from agentworld_node.sync.signed_set import SharedEvidence, SignedSet, SignedSetExchange
 from tests.simulation.command import Outcome, PlantedBug, Simulator
@@ -232,7 +232,7 @@ def ask_nobody(patch: pytest.MonkeyPatch) -> None:
 
 
 def believe_the_dht(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(finding, "proven_height", lambda head, _directory: head.height)
+    patch.setattr(peer_discovery, "proven_height", lambda head, _directory: head.height)
 
 
 def keep_evidence(patch: pytest.MonkeyPatch) -> None:
@@ -336,7 +336,7 @@ def obey_any_coordinator(patch: pytest.MonkeyPatch) -> None:
 
 
 def run_all_members(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(membership_driver, "members_elsewhere", lambda *_given: [])
+    patch.setattr(membership, "members_elsewhere", lambda *_given: [])
 
 
 def co_sign_anything(patch: pytest.MonkeyPatch) -> None:

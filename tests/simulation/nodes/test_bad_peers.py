@@ -14,7 +14,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.messages import Blocks
 from agentworld_node.network.interface import RequestHandler
 from agentworld_node.node import Node
-from agentworld_node.sync import block_sync as blocks
+from agentworld_node.sync import block_sync
 from agentworld_node.sync.blobs import GET_CONTENT
 from agentworld_node.sync.block_sync import GET_BLOCKS
 from tests.simulation.nodes import runner
@@ -97,7 +97,7 @@ async def fetch_blobs(node: Node, height: int) -> None:
 def seconds(monkeypatch: pytest.MonkeyPatch, **behaviours: Behaviour) -> dict[str, float]:
     """How long it takes to fetch all blocks, and all blobs, while some peers behave like this."""
     monkeypatch.setattr(runner, "World", Losing)
-    monkeypatch.setattr(blocks, "BLOCKS_PER_REQUEST", BLOCKS_PER_REQUEST)
+    monkeypatch.setattr(block_sync, "BLOCKS_PER_REQUEST", BLOCKS_PER_REQUEST)
     monkeypatch.setattr(Losing, "behaviours", behaviours, raising=False)
     monkeypatch.setattr(Losing, "took", {}, raising=False)
     outcome = runner.run_seed(0, lambda _drawn: Scenario(clients=0))

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_node.cli.app import FAILED, app
-from agentworld_node.cli.commands import governance as signing
+from agentworld_node.cli.commands import governance
 from agentworld_node.supervisor.shared_genesis import Meeting
 from agentworld_node.sync.genesis_check import FOUNDING
 from tests.unit.control.founders import Founders
@@ -107,7 +107,7 @@ def test_sign_keeps_a_genesis_that_was_completed_during_the_prompt(
 ) -> None:
     complete, file = founders.complete("ada", "bo", "cy"), Path("genesis.cbor")
     file.write_bytes(founders.signed("ada", "bo", "cy", "ada").encode())
-    monkeypatch.setattr(signing, "confirm", lambda *_: file.write_bytes(complete.encode()))
+    monkeypatch.setattr(governance, "confirm", lambda *_: file.write_bytes(complete.encode()))
     result = CliRunner().invoke(app, ["governance", "sign", str(file)])
     assert read_draft(file.read_bytes(), file="").document == complete.document
     assert genesis_hash(complete.document) in result.output

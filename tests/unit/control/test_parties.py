@@ -28,9 +28,9 @@ from agentworld_core.planning.genesis import check_shared, shared_genesis
 from agentworld_core.planning.rollout import PARTY_TURN_MS, wait_for_others
 from agentworld_core.signing import add_signature
 from agentworld_node.cli.app import app
-from agentworld_node.cli.commands import governance as signing
+from agentworld_node.cli.commands import governance
 from agentworld_node.config_files import read_peers
-from agentworld_node.supervisor import reconciler as driver
+from agentworld_node.supervisor import reconciler
 from agentworld_node.supervisor.manifests import RefusedManifests
 from tests.unit.control.parties import FOUR, Party, Shared, SharedChain, SharedClient, governance_of, key_of, party
 from tests.unit.core.membership.worlds import signer
@@ -44,7 +44,7 @@ AT_ONCE: dict[str, Any] = {"rotation": {"overlap": "1s"}}
 @pytest.fixture
 async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shared:
     made = Shared(tmp_path)
-    monkeypatch.setattr(driver, "unix_ms", lambda: made.now_ms)
+    monkeypatch.setattr(reconciler, "unix_ms", lambda: made.now_ms)
     await made.rounds(3)
     return made
 
@@ -343,8 +343,8 @@ async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_other
 ) -> None:
     draft, file = world.removing("di").signed(world["ada"].signer), tmp_path / "remove.cbor"
     file.write_bytes(draft.encode())
-    monkeypatch.setattr(signing, "folder_behind", lambda _gateway: world["ada"].home.folder)
-    monkeypatch.setattr(signing, "GatewayClient", lambda _at: nullcontext(SharedClient("ada-0", world.chain)))
+    monkeypatch.setattr(governance, "folder_behind", lambda _gateway: world["ada"].home.folder)
+    monkeypatch.setattr(governance, "GatewayClient", lambda _at: nullcontext(SharedClient("ada-0", world.chain)))
     world.chain.behind.update(AT_FIRST)
     done = await asyncio.to_thread(CliRunner().invoke, app, ["governance", "submit", str(file)])
     assert done.exit_code == 0, done.output
@@ -413,7 +413,7 @@ async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = Shared(tmp_path, (*FOUR, "eve"))
-    monkeypatch.setattr(driver, "unix_ms", lambda: world.now_ms)
+    monkeypatch.setattr(reconciler, "unix_ms", lambda: world.now_ms)
     await world.rounds(1)
     world["ada"].sign(world.removing("eve"))
     await world.rounds(2)
@@ -471,7 +471,7 @@ async def test_what_a_newcomer_signed_by_itself_is_no_decision_of_its_people(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = Shared(tmp_path, ("ada", "bo", "cy"))
-    monkeypatch.setattr(driver, "unix_ms", lambda: world.now_ms)
+    monkeypatch.setattr(reconciler, "unix_ms", lambda: world.now_ms)
     await world.rounds(2)
     new = world.join("new", party("cy"))
     world["ada"].sign(replacing(world, new.card(), "bo"))

@@ -27,7 +27,7 @@ from agentworld_core.membership.directory import (
 from agentworld_core.messages import Revocation
 from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
 from agentworld_core.signing import Ed25519Signer, add_signature
-from agentworld_node.supervisor import reconciler as driver
+from agentworld_node.supervisor import reconciler
 from tests.effort import few_of
 from tests.unit.control.homes import Home, InMemory, Killed, OnKubernetes, OnOneMachine
 from tests.unit.core.membership.worlds import signer
@@ -43,7 +43,7 @@ GOVERNANCE = "aurora-governance"
 def home(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
     where = getattr(request, "param", "memory")
     found = {"memory": InMemory, "machine": lambda: OnOneMachine(tmp_path), "Kubernetes": OnKubernetes}[where]()
-    monkeypatch.setattr(driver, "unix_ms", lambda: found.now_ms)
+    monkeypatch.setattr(reconciler, "unix_ms", lambda: found.now_ms)
     return found
 
 

@@ -30,7 +30,7 @@ from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import StateProof, parse_node, verify_proof
 from agentworld_node.api.server import _actions
 from agentworld_node.network.handlers import Reply, reply_of
-from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage import format_v1
 from agentworld_node.util.yaml_documents import read_documents
 from tests.unit.fuzz.judges import judges
 from tests.unit.fuzz.modules import module_decoders
@@ -244,9 +244,9 @@ def with_crc(data: bytes) -> bytes:
 def _files(world: SmallWorld) -> list[Decoder]:
     mark, folder = b"\x01\x02\x03\x04mark", Path(tempfile.mkdtemp(prefix="agentworld-fuzz-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    segment = folder / former.LOG / f"{1:020d}.wal"
+    segment = folder / format_v1.LOG / f"{1:020d}.wal"
     segment.parent.mkdir()
-    head, record = former._LOG_HEADER, former._LOG_RECORD
+    head, record = format_v1._LOG_HEADER, format_v1._LOG_RECORD
     data = with_crc(head.pack(0, b"AWWAL\x00\x00\x01", mark, 0, bytes(32)))
     originals = [(number, one) for number, one in enumerate((encode(world.polka[0]), b"", encode(world.body), b"x"), 1)]
     for number, payload in originals:
@@ -254,12 +254,12 @@ def _files(world: SmallWorld) -> list[Decoder]:
 
     def take_log(changed: bytes) -> None:
         segment.write_bytes(changed)
-        found = [(item.kind, item.data) for item in former.log_records(folder, former.LOG)]
+        found = [(item.kind, item.data) for item in format_v1.log_records(folder, format_v1.LOG)]
         assert set(found) <= set(originals), "the CRC let a changed record pass"
 
     def take_checked_log(changed: bytes) -> None:
         segment.write_bytes(changed)
-        assert len(list(former.log_records(folder, former.LOG))) <= len(originals) + 1
+        assert len(list(format_v1.log_records(folder, format_v1.LOG))) <= len(originals) + 1
 
     def with_right_crcs(rng: random.Random, seeds: Sequence[bytes]) -> bytes:
         """Damages the inside of one record, or the header, and makes its CRC right again."""

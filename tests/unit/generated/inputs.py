@@ -13,7 +13,7 @@ from agentworld_core.codec import encode, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id, digest
 from agentworld_core.signing import Ed25519Signer, sign
-from agentworld_core.world.modules import state_records as records
+from agentworld_core.world.modules import state_records
 from agentworld_core.world.state import MAILBOX_LIMIT, ROWS, AgentRecord
 from agentworld_core.world.tree import Tree
 from tests.unit.generated.echo_module import ACTION_ID, build_request, compile_echo
@@ -228,8 +228,10 @@ class Inputs:
         intents = [int(key.split(b"/")[1]) for key, _ in tree.items(b"effect/")]
         if chance < 0.65 and intents:
             intent = pick(intents)
-            effect = records.EffectRecord.read(tree, intent)
-            receipt = records.make_receipt(effect, world_id=WORLD, intent=intent, status="done", result=self._value())
+            effect = state_records.EffectRecord.read(tree, intent)
+            receipt = state_records.make_receipt(
+                effect, world_id=WORLD, intent=intent, status="done", result=self._value()
+            )
             return [Request("ada", "effect.settle", {"receipt": encode(sign(receipt, key_of(AUTHOR)))})]
         grant = {"capability": "cap", "kinds": ["*"], "expires_tick": pick([0, 0, 30])}
         policy = {"effect": "*", "module": "*", "decision": pick(["allow"] * 4 + ["deny"]), "reason": pick(TEXTS)}
@@ -245,9 +247,9 @@ class Inputs:
 
     def _proposal(self, tree: Tree, changes: dict[str, Any]) -> list[Request]:
         """Return all steps of a proposal. The last one closes it if it could not be applied."""
-        step = {"proposal": (records.ProposalCount.read(tree) or records.ProposalCount()).next}
+        step = {"proposal": (state_records.ProposalCount.read(tree) or state_records.ProposalCount()).next}
         return [
-            Request(AUTHOR, "proposal.create", {"base": records.read_manifest(tree).hash, "changes": changes}),
+            Request(AUTHOR, "proposal.create", {"base": state_records.read_manifest(tree).hash, "changes": changes}),
             Request(AUTHOR, "proposal.shadow", step),
             Request(APPROVER, "proposal.approve", step),
             Request(AUTHOR, "proposal.apply", step),
@@ -293,7 +295,7 @@ class Inputs:
             ]
             requests.append(pick(choices))
         # An upgraded world starts with the default limit, which it would never reach.
-        has_limit = records.read_manifest(tree).content.get("max_state_bytes") in STATE_LIMITS
+        has_limit = state_records.read_manifest(tree).content.get("max_state_bytes") in STATE_LIMITS
         if rng.random() < (0.35 if has_limit else 0.7):
             limit = pick([*STATE_LIMITS, *STATE_LIMITS, 1, "much"])
             requests += self._proposal(tree, {"patch": [{"set": {"path": ["max_state_bytes"], "value": limit}}]})

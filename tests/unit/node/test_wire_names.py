@@ -27,29 +27,24 @@ from agentworld_core.errors import (
 from agentworld_core.ids import TOPICS, protocol
 from agentworld_core.ledger.errors import DirectoryPending, ExecutionMismatch, HeadConflict
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_node.consensus import legacy_parts as parts
-from agentworld_node.consensus import recovery
+from agentworld_node.consensus import legacy_parts, recovery
 from agentworld_node.lease import handover
-from agentworld_node.membership import draft_exchange as board
+from agentworld_node.membership import draft_exchange
 from agentworld_node.membership.service import SharedRevocations
 from agentworld_node.network import lookup
 from agentworld_node.network.interface import PeerUnavailable
 from agentworld_node.storage.errors import BlobNotFound, InvalidBlobHash, StorageFull
-from agentworld_node.sync import backfill as history
-from agentworld_node.sync import blobs as content
-from agentworld_node.sync import block_sync as blocks
-from agentworld_node.sync import clocks, genesis_check
-from agentworld_node.sync import state_sync as joining
+from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_check, state_sync
 from agentworld_node.sync.signed_set import SharedEvidence
 
 
 def test_requests_of_nodes_have_these_names() -> None:
     used = [
-        blocks.GET_BLOCKS,
-        parts.GET_PART,
-        content.GET_CONTENT,
-        joining.GET_SNAPSHOT,
-        history.GET_RECEIPT,
+        block_sync.GET_BLOCKS,
+        legacy_parts.GET_PART,
+        blobs.GET_CONTENT,
+        state_sync.GET_SNAPSHOT,
+        backfill.GET_RECEIPT,
         protocol(SharedRevocations.request),
         protocol(SharedRevocations.whole.request),
         protocol(SharedEvidence.whole.request),
@@ -62,7 +57,7 @@ def test_requests_of_nodes_have_these_names() -> None:
         lookup.GET_PROVIDERS,
         lookup.GET_VALUES,
         lookup.PUT_VALUE,
-        board.FOUNDING,
+        draft_exchange.FOUNDING,
         genesis_check.COMPARE_GENESIS,
         recovery.GET_VOTES,
         clocks.GET_TIME,

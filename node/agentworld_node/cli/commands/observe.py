@@ -102,7 +102,7 @@ async def show(
 
     Every block is verified and executed again; the page is there at once, and follows.
     """
-    from agentworld_node import playback as recording
+    from agentworld_node import playback
 
     _become_node()
 
@@ -113,7 +113,7 @@ async def show(
             print_line(f"see it in a browser, until Ctrl-C: {url}")
 
     try:
-        await recording.show(recording.piped() if str(file) == "-" else recording.archived(file), port, ready)
+        await playback.show(playback.piped() if str(file) == "-" else playback.archived(file), port, ready)
     except asyncio.CancelledError:
         return
     except AgentWorldError as error:

@@ -24,7 +24,7 @@ from agentworld_core.errors import NotAvailable
 from agentworld_node.network.frames import Kind
 from agentworld_node.network.host import Host
 from agentworld_node.network.interface import NumberOf, Peer, PeerUnavailable, split_address
-from agentworld_node.network.libp2p import patches as tuning
+from agentworld_node.network.libp2p import patches
 from agentworld_node.network.libp2p.channels import PROTOCOL, Channels, Pipe
 from agentworld_node.network.libp2p.gossip import GuardedPubsub, LeanGossip
 from agentworld_node.network.libp2p.kademlia import Kademlia
@@ -265,7 +265,7 @@ class Session:
         self._connections: dict[ID, INetConn] = {}
         self._nursery: trio.Nursery
         self._channels: Channels
-        tuning.apply()
+        patches.apply()
         self._swarm = make_swarm(network.identity.seed, counters=loops, changed=self._connection_changed)
         announced = [tcp(*split_address(address)) for address in network.addresses()]
         self._host = BasicHost(

@@ -10,7 +10,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
-from agentworld_client.audit import state_summary as outcome
+from agentworld_client.audit import state_summary
 from agentworld_client.audit.state_summary import differing_parts
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import NotFound
@@ -115,7 +115,7 @@ def test_a_state_that_cannot_be_read_does_not_hide_where_they_part(
     async def gone(*_: object, **__: object) -> None:
         raise NotFound("the folder has the blocks from height 9 on")
 
-    monkeypatch.setattr(outcome, "chain_at", gone)
+    monkeypatch.setattr(state_summary, "chain_at", gone)
     runs = World(), World()
     for name, run in zip(("ada", "bob"), runs, strict=True):
         run.agent(name)

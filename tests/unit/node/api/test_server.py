@@ -36,8 +36,7 @@ from agentworld_core.ordering import mempool
 from agentworld_core.ordering.mempool import RETRY_AFTER_MS
 from agentworld_core.signing import sign
 from agentworld_core.world.actions import sign_action
-from agentworld_node.api import limits
-from agentworld_node.api import subscribers as followers
+from agentworld_node.api import limits, subscribers
 from agentworld_node.api.requests import openapi_document
 from agentworld_node.api.server import OPERATIONS, build_app
 from tests.effort import few_of
@@ -622,7 +621,7 @@ class TestFollowing:
         self, http: Http, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(limits, "STREAMS_AT_ONCE", 2)
-        monkeypatch.setattr(followers, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(subscribers, "LOOK_SECONDS", 0.01)
         async with http.session.get(f"{http.url}/v1/events") as response:
             assert response.status == 200
             assert error_of(await http.get("/v1/events"))[:2] == (503, "busy")

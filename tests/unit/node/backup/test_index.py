@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client.bucket import layout as bucket_pages
+from agentworld_client.bucket import layout
 from agentworld_client.bucket import source as bucket_source
 from agentworld_client.bucket.layout import ROW_BYTES, page_name, read_page
 from agentworld_client.bucket.object_store import ObjectStore
@@ -28,7 +28,7 @@ GENESIS = "ab" * 32
 
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (bucket_pages, bucket_index, bucket_source):
+    for module in (layout, bucket_index, bucket_source):
         monkeypatch.setattr(module, "PAGE", 4)
     monkeypatch.setattr(bucket_index, "AGAIN_SECONDS", 0.01)
 

@@ -13,19 +13,16 @@ import obstore
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_client.bucket import layout as bucket_pages
-from agentworld_client.bucket import source as bucket_source
+from agentworld_client.bucket import layout, source
 from agentworld_client.bucket.layout import blob_name, page_name, read_page, verified_page_name
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
-from agentworld_node.backup import index as bucket_index
-from agentworld_node.backup import pruned_history, pruning
-from agentworld_node.backup import uploader as bucket
+from agentworld_node.backup import index, pruned_history, pruning, uploader
 from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import HistoryMissing
-from agentworld_node.sync import bucket_fallback as last_copy
+from agentworld_node.sync import bucket_fallback
 from agentworld_node.sync.backfill import History
 from agentworld_node.sync.snapshot_recovery import regain_snapshot
 from tests.unit.node.backup.test_uploader import SPEC, write_key
@@ -40,7 +37,7 @@ OTHER_SPEC = dataclasses.replace(SPEC, prefix="other")
 
 
 def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (bucket_pages, bucket_source, bucket_index, bucket, pruning):
+    for module in (layout, source, index, uploader, pruning):
         monkeypatch.setattr(module, "PAGE", PAGE)
 
 
@@ -109,11 +106,11 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, prefix, **__: other if "other" in prefix else store)
     use_small_pages(monkeypatch)
     for module, names in (
-        (bucket, ("PAUSE_SECONDS", "RETRY_SECONDS")),
-        (bucket_index, ("AGAIN_SECONDS",)),
+        (uploader, ("PAUSE_SECONDS", "RETRY_SECONDS")),
+        (index, ("AGAIN_SECONDS",)),
         (pruning, ("POLL_SECONDS", "RETRY_SECONDS")),
         (pruned_history, ("OUTAGE_SECONDS",)),
-        (last_copy, ("PATIENCE_SECONDS",)),
+        (bucket_fallback, ("PATIENCE_SECONDS",)),
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.05)
@@ -245,7 +242,7 @@ async def test_a_failed_bucket_suspends_pruning_until_it_is_back(pruned: Pruning
         elif fault == "hanging":
             patch.setattr(pruned_history, "READ_SECONDS", 0.1)
             patch.setattr(pruning, "CHECK_TIMEOUT_SECONDS", 0.1)
-            patch.setattr(bucket_source.BucketSource, "blob", lambda *_, **__: asyncio.Event().wait())
+            patch.setattr(source.BucketSource, "blob", lambda *_, **__: asyncio.Event().wait())
         else:
             pruned.configure(OTHER_SPEC if fault == "replaced" else None)
         await node.pruner._run_once()
@@ -308,7 +305,7 @@ async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pyte
         return b"data"
 
     await pruned.validator.stop()
-    monkeypatch.setattr(bucket_source.BucketSource, "blob", blob)
+    monkeypatch.setattr(source.BucketSource, "blob", blob)
     history = pruned.validator.node.pruned
     reads = [asyncio.create_task(history.blobs(["ab" * 32])) for _ in range(pruned_history.MAX_PENDING_READS)]
     await eventually(lambda: reading)

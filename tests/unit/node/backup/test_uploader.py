@@ -19,10 +19,9 @@ from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
 from agentworld_core.planning.node_config import SealedKeys
 from agentworld_node import node as node_module
-from agentworld_node.backup import uploader as bucket
+from agentworld_node.backup import uploader
 from agentworld_node.consensus import validator
-from agentworld_node.sync import backfill as history
-from agentworld_node.sync import bucket_fallback as last_copy
+from agentworld_node.sync import backfill, bucket_fallback
 from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from tests.unit.node.material import Material, registrations, settings_of
 from tests.unit.node.running import MemoryWorld, RunningNode, eventually, memory_world
@@ -38,8 +37,8 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
     """The bucket, in memory."""
     store = MemoryStore()
     monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: store)
-    monkeypatch.setattr(bucket, "PAUSE_SECONDS", 0.05)
-    monkeypatch.setattr(bucket, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(uploader, "PAUSE_SECONDS", 0.05)
+    monkeypatch.setattr(uploader, "RETRY_SECONDS", 0.05)
     return store
 
 
@@ -88,7 +87,7 @@ async def test_a_bucket_gets_what_there_is_and_then_each_new_block(
 
 @pytest.fixture
 def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bucket, "CHECK_SECONDS", 0.0)
+    monkeypatch.setattr(uploader, "CHECK_SECONDS", 0.0)
 
 
 @pytest.mark.slow
@@ -149,7 +148,7 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
     *,
     is_damaged: bool,
 ) -> None:
-    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     (node,) = await alone.start("v0")
     use(node, tmp_path)
@@ -178,9 +177,9 @@ async def test_a_node_without_blocks_takes_them_from_the_bucket_when_nobody_has_
 async def test_new_blocks_go_to_the_bucket_before_the_old_ones_are_back(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     held = asyncio.Event()
-    monkeypatch.setattr(history.History, "complete", lambda _: held.wait())
+    monkeypatch.setattr(backfill.History, "complete", lambda _: held.wait())
     await filling.stop()
     shutil.rmtree(alone.material.node_folder("v0") / "data")
     alone.material.write_settings({"reached": 7})
@@ -241,7 +240,7 @@ async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
     await grow(alone, "v0", 8)
     copy = filling.node.bucket
     assert (copy.height, copy.is_complete) == (7, True)
-    monkeypatch.setattr(bucket, "LATE_SECONDS", 0.0)
+    monkeypatch.setattr(uploader, "LATE_SECONDS", 0.0)
     assert not copy.is_complete
     assert "the newest blocks are not in the bucket yet" in copy.late
 
@@ -250,7 +249,7 @@ async def test_blocks_that_do_not_get_there_are_missing_after_a_minute(
 async def test_a_world_that_goes_back_to_a_block_takes_none_after_it_and_fills_a_bucket_of_its_own(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     monkeypatch.setattr(validator, "AWAY_SECONDS", 0.05)
     new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-9")
     monkeypatch.setattr(
@@ -294,7 +293,7 @@ def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
 async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_the_bucket(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reached: int
 ) -> None:
-    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
         use(world.nodes["v0"], tmp_path)
@@ -319,7 +318,7 @@ async def test_validators_that_have_all_lost_their_blocks_go_on_together_from_th
 async def test_a_member_that_comes_back_late_with_newer_blocks_than_the_bucket_keeps_them(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_copy, "RETRY_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     async with memory_world(Material(tmp_path)) as world:
         use(world.nodes["v0"], tmp_path)

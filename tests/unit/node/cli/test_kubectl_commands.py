@@ -20,8 +20,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
 from agentworld_core.membership.parties import without
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_node.cli import kubectl_commands as in_cluster
-from agentworld_node.cli import operator_liveness as attendance
+from agentworld_node.cli import kubectl_commands, operator_liveness
 from agentworld_node.cli.app import FAILED, NO_ANSWER
 from tests.unit.node.cli.test_start import ROOT, python
 from tests.unit.node.running import RunningNode
@@ -72,7 +71,7 @@ class Cluster:
         leases = {"leases.coordination.k8s.io": [{"spec": self.operator}] if self.operator else []}
         objects = {**leases, **self.says["objects"]}
         (self._home / "cluster.json").write_text(json.dumps({**self.says, "objects": objects}))
-        return CliRunner().invoke(in_cluster.plugin, words)
+        return CliRunner().invoke(kubectl_commands.plugin, words)
 
     @property
     def calls(self) -> list[str]:
@@ -134,7 +133,7 @@ async def test_without_an_operator_its_news_are_told_as_old_and_the_pods_say_wha
     harness.kube.remove("Pod", "aurora-2")
     harness.kube.merge("Pod", "aurora-3", {"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
     cluster.says["objects"] = objects(harness)
-    monkeypatch.setattr(attendance, "RENEWAL_SECONDS", 0)
+    monkeypatch.setattr(operator_liveness, "RENEWAL_SECONDS", 0)
     for holder in ("agent-world-7d9-x2x", ""):
         cluster.operator = {"holderIdentity": holder, "renewTime": "2026-01-01T00:00:00.000000Z"}
         shown = (await asyncio.to_thread(cluster.invoke, "status")).stdout
@@ -154,8 +153,8 @@ def test_an_operator_that_renews_its_lease_works_whatever_the_clock_here_says(
     cluster.operator = {"holderIdentity": "o", "renewTime": "2026-01-01T00:00:00.000000Z"}
     renewed = {**cluster.operator, "renewTime": "2026-01-01T00:00:04.000000Z"}
     found = iter([cluster.operator, cluster.operator, renewed])
-    monkeypatch.setattr(attendance, "_lease", lambda _: next(found))
-    monkeypatch.setattr(attendance, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(operator_liveness, "_lease", lambda _: next(found))
+    monkeypatch.setattr(operator_liveness, "LOOK_SECONDS", 0)
     assert "one at a time" in cluster.invoke("roll").stdout
 
 
@@ -186,7 +185,7 @@ def test_the_writer_is_shown_and_moved(cluster: Cluster) -> None:
 
 
 def test_a_transfer_that_waits_says_for_what(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(in_cluster, "TRANSFER_SECONDS", 0)
+    monkeypatch.setattr(kubectl_commands, "TRANSFER_SECONDS", 0)
     row = {"type": "Progressing", "status": "True", "reason": "WriterTransfer", "message": "nobody has the Lease"}
     waiting = world(conditions=[row])
     waiting["metadata"]["annotations"] = {TRANSFER_TO: "aurora-2"}
@@ -208,7 +207,7 @@ def test_a_transfer_that_waits_says_for_what(cluster: Cluster, monkeypatch: pyte
 def test_a_roll_that_does_not_begin_says_what_it_waits_for(
     cluster: Cluster, spec: dict[str, Any], says: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(in_cluster, "unix_ms", lambda: START_MS)
+    monkeypatch.setattr(kubectl_commands, "unix_ms", lambda: START_MS)
     cluster.says["objects"] = {"worlds.agentworld.dev": [{**world(), "spec": spec}]}
     asked = cluster.invoke("roll")
     assert f"not all pods of aurora restart yet: spec.{says}" in asked.stdout
@@ -238,7 +237,7 @@ def test_a_world_is_made_again_where_there_is_none_of_its_name(
             given.append((keys, new_keys))
             return [secret, {"kind": "World", "metadata": {"name": "aurora"}}]
 
-    monkeypatch.setattr(in_cluster, "lost_world", lambda *_, **__: nullcontext(Lost()))
+    monkeypatch.setattr(kubectl_commands, "lost_world", lambda *_, **__: nullcontext(Lost()))
     made = cluster.invoke("restore", "s3://worlds/aurora", "-n", "agents", "--keys", "mine", "--new-keys")
     assert (made.exit_code, "aurora goes on from its bucket" in made.stdout) == (0, True), made.stderr
     assert "apply --server-side --filename=- --namespace=agents" in cluster.calls

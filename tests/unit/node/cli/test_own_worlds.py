@@ -16,9 +16,9 @@ from agentworld_client import keys
 from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.cli import local_worlds as local
+from agentworld_node.cli import local_worlds
 from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, NO_ANSWER, app
-from agentworld_node.cli.commands import submit as agents
+from agentworld_node.cli.commands import submit
 from agentworld_node.cli.commands.up import Choice, _lacks_in_bucket, choose, next_steps, other_project, small_world
 from agentworld_node.cli.local_worlds import DATA_VARIABLE, LocalWorld, only_running, remember, words_for
 from agentworld_node.cli.world_view import watching
@@ -157,14 +157,14 @@ class TestChoosing:
         self, base: Path, monkeypatch: pytest.MonkeyPatch, running: bool, told: str
     ) -> None:
         world = LocalWorld("aurora", base / "aurora", running, "http://127.0.0.1:8080")
-        monkeypatch.setattr(local, "local_worlds", lambda: [world])
+        monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         error = GatewayUnreachable("no answer from http://127.0.0.1:8080: nothing runs there")
-        local.explain_silence(error)
+        local_worlds.explain_silence(error)
         assert told in str(error)
 
     def test_why_a_node_here_is_silent(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         world = LocalWorld("aurora", base / "aurora", True, "http://127.0.0.1:8080")
-        monkeypatch.setattr(local, "local_worlds", lambda: [world])
+        monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         folder = world.folder / "nodes" / "aurora-1"
         folder.mkdir(parents=True)
         (folder / "config.json").write_text('{"http_port": 8081}')
@@ -175,7 +175,7 @@ class TestChoosing:
             (8082, "aurora runs at http://127.0.0.1:8080"),
         ):
             error = GatewayUnreachable(f"no answer from http://127.0.0.1:{port} in time")
-            local.explain_silence(error)
+            local_worlds.explain_silence(error)
             assert told in str(error)
 
     def test_status_says_why_a_world_does_not_come_up(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,7 +187,7 @@ class TestChoosing:
 
         known = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway=DEFAULT_GATEWAY, data="")
         monkeypatch.setattr(GatewayClient, "status", silent)
-        monkeypatch.setattr(agents, "world_behind", behind)
+        monkeypatch.setattr(submit, "world_behind", behind)
         result = invoke("status")
         assert (result.exit_code, "no answer" in result.stderr) == (NO_ANSWER, True)
         assert "the log is damaged" in result.stdout

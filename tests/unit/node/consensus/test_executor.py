@@ -27,7 +27,7 @@ from agentworld_node.consensus import builder as builder_module
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus.executor import Executor
 from agentworld_node.keyring import KeyFolder, NodeKeyring
-from agentworld_node.util import aio as async_tools
+from agentworld_node.util import aio
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, make_certificate, make_genesis
 from tests.unit.core.membership.worlds import signed, signer, statement, successor
 from tests.unit.core.world.agents import action, register
@@ -326,7 +326,7 @@ async def test_a_block_that_is_decided_while_it_is_judged_is_executed_once(
             return check_block(*given, **options)
 
         monkeypatch.setattr(executor_module, "check_block", slow)
-        monkeypatch.setattr(async_tools, "SMALL_BYTES", 0)
+        monkeypatch.setattr(aio, "SMALL_BYTES", 0)
         judging = asyncio.create_task(theirs.validate(body))
         await eventually(begun.is_set)
         wanted = asyncio.create_task(theirs.execution_of(body.block))

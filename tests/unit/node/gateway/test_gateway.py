@@ -25,7 +25,7 @@ from agentworld_core.messages import ActionEnvelope, Actions, Receipt
 from agentworld_core.ordering.mempool import Waiting
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
-from agentworld_node import action_verifier as verification
+from agentworld_node import action_verifier
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway import gossip_queue
 from agentworld_node.gateway.gateway import Accepted, Deduplicator
@@ -313,7 +313,7 @@ class TestSubmission:
     async def test_the_cache_of_verified_actions_is_bounded(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(verification, "VERIFIED_KEPT", 3)
+        monkeypatch.setattr(action_verifier, "VERIFIED_KEPT", 3)
         async with rig(tmp_path) as it:
             role = it.gateway()
             await role.submit([register(f"a{number}") for number in range(5)])

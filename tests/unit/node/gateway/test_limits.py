@@ -16,7 +16,7 @@ from agentworld_core.ordering.mempool import MempoolLimits, Waiting
 from agentworld_core.signing import verify_bytes
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
-from agentworld_node import action_verifier as verification
+from agentworld_node import action_verifier
 from agentworld_node.action_verifier import MOST_WORKERS, worker_count
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.gateway import Accepted
@@ -195,14 +195,14 @@ class TestWorkers:
     async def test_what_it_remembers_is_bounded_with_many_threads_too(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(verification, "VERIFIED_KEPT", 5)
+        monkeypatch.setattr(action_verifier, "VERIFIED_KEPT", 5)
         async with rig(tmp_path) as it:
             role = it.gateway(workers=4)
             await role.submit([register(f"a{number}") for number in range(64)])
             assert len(it.verifier) == 5
 
     async def test_it_forgets_what_is_committed(self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(verification, "COMMITTED_KEPT", 2)
+        monkeypatch.setattr(action_verifier, "COMMITTED_KEPT", 2)
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(40)[1])
         assert len(node.node.verifier) == 2

@@ -12,7 +12,7 @@ from agentworld_core.messages import Receipt
 from agentworld_core.ordering.mempool import MempoolLimits
 from agentworld_core.world import actions as actions_module
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway import mempool_file as saved_pool
+from agentworld_node.gateway import mempool_file
 from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.mempool_file import MempoolPersistence, PoolFile, SavedAction
 from tests.unit.core.ledger.chains import Chain
@@ -180,8 +180,8 @@ async def test_a_start_after_the_clock_was_set_back_takes_what_seems_to_come_fro
 async def test_what_finds_no_room_is_taken_up_when_there_is_some_and_is_in_no_danger_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(saved_pool, "RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(saved_pool, "CHUNK", 2)
+    monkeypatch.setattr(mempool_file, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(mempool_file, "CHUNK", 2)
     names = ("ada", "bob", "eve", "joe", "kim")
     everything = [register(name) for name in names]
     file = pool_file(tmp_path)

@@ -17,11 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.ledger import migration as taking_over
-from agentworld_node.ledger import recovery
+from agentworld_node.ledger import migration, recovery
 from agentworld_node.ledger.data_dir import DataFolder, read_world
 from agentworld_node.ledger.ledger import Ledger
-from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage import format_v1
 from agentworld_node.storage.world_file import WORLD, WorldFile
 from tests.unit.node.ledger.test_migration import Killed, Life, contents
 from tests.unit.node.maintenance.folders import change, fill, long_chain
@@ -33,7 +32,7 @@ BATCH_ROWS = 8
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(taking_over, "BATCH_ROWS", BATCH_ROWS, raising=False)
+    monkeypatch.setattr(migration, "BATCH_ROWS", BATCH_ROWS, raising=False)
 
 
 @pytest.fixture
@@ -49,8 +48,8 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
         return wrapped
 
-    monkeypatch.setattr(former, "rows", counted("rows", former.rows))
-    monkeypatch.setattr(former, "_records", counted("records", former._records))
+    monkeypatch.setattr(format_v1, "rows", counted("rows", format_v1.rows))
+    monkeypatch.setattr(format_v1, "_records", counted("records", format_v1._records))
     return counts
 
 
@@ -161,14 +160,14 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
 def test_a_migration_does_not_read_again_what_it_has_copied(tmp_path: Path, reads: Counter[str]) -> None:
     folder = unpack(tmp_path)["whole"]
     expected = contents_of(folder)
-    votes = sum(1 for _ in former.log_records(folder, former.VOTES))
+    votes = sum(1 for _ in format_v1.log_records(folder, format_v1.VOTES))
     first_run = reads.copy()
 
     def kill(*_arguments: object, **_options: object) -> None:
         raise Killed
 
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(taking_over, "settle", kill)
+        patched.setattr(migration, "settle", kill)
         with pytest.raises(Killed):
             DataFolder.open(folder)
     reads.clear()
@@ -232,10 +231,10 @@ def test_a_linked_directory_is_migrated(legacy: Path, tmp_path: Path, name: str)
 def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything(legacy: Path, tmp_path: Path) -> None:
     shutil.rmtree(legacy / "blobs")
     (legacy / "blobs").symlink_to(tmp_path / "not-mounted")
-    segments = former.segments(legacy, former.LOG)
+    segments = format_v1.segments(legacy, format_v1.LOG)
     with pytest.raises(Exception, match=r"blobs.*not-mounted.*mount"):
         DataFolder.open(legacy)
-    assert former.segments(legacy, former.LOG) == segments
+    assert format_v1.segments(legacy, format_v1.LOG) == segments
 
 
 @pytest.mark.slow
@@ -265,7 +264,7 @@ def test_files_of_the_user_are_not_deleted(legacy: Path) -> None:
 
 
 def test_the_notice_says_when_blobs_move_to_another_disk(legacy: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "another disk" not in former.migration_notice(legacy)
+    assert "another disk" not in format_v1.migration_notice(legacy)
     stat = Path.stat
 
     def stat_with_mounted_blobs(path: Path, **options: object) -> os.stat_result:
@@ -273,7 +272,7 @@ def test_the_notice_says_when_blobs_move_to_another_disk(legacy: Path, monkeypat
         return os.stat_result((mode, inode, device + 1 if "blobs" in path.parts else device, *rest))
 
     monkeypatch.setattr(Path, "stat", stat_with_mounted_blobs)
-    assert f"another disk ({legacy.resolve() / 'blobs'})" in former.migration_notice(legacy)
+    assert f"another disk ({legacy.resolve() / 'blobs'})" in format_v1.migration_notice(legacy)
 
 
 @pytest.mark.slow
@@ -294,7 +293,7 @@ def test_a_directory_that_cannot_be_deleted_is_reported_once(legacy: Path, caplo
 
 def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -> None:
     """SQLite keeps the log beside the target of a link. After a crash, the newest rows are only there."""
-    link, target = tmp_path / former.PINS, tmp_path / "other-disk" / former.PINS
+    link, target = tmp_path / format_v1.PINS, tmp_path / "other-disk" / format_v1.PINS
     target.parent.mkdir()
     running = tmp_path / "running.sqlite"
     with contextlib.closing(sqlite3.connect(running, isolation_level=None)) as connection:
@@ -304,4 +303,4 @@ def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -
         for suffix in ("", "-wal"):
             shutil.copy(f"{running}{suffix}", f"{target}{suffix}")
     link.symlink_to(target)
-    assert list(former.rows(link, "SELECT hash FROM pins")) == [("newest",)]
+    assert list(format_v1.rows(link, "SELECT hash FROM pins")) == [("newest",)]

@@ -21,7 +21,7 @@ from agentworld_node.ledger.data_dir import DataFolder, read_votes, read_world
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.ledger.migration import rescue
 from agentworld_node.ledger.records import EVIDENCE, REVOCATION, votes_above
-from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage import format_v1
 from agentworld_node.storage.errors import StorageFull, VotesMissing
 from agentworld_node.storage.filesystem import LOCAL_FILES, FileSystem
 from agentworld_node.storage.world_file import WORLD, WorldFile
@@ -47,8 +47,8 @@ def copied(tmp_path: Path, kept: dict[str, Path]) -> Callable[[str], Path]:
 
 def logged(folder: Path) -> dict[int, BlockBundle]:
     """The blocks that the log of a former folder has, by height."""
-    records = former.log_records(folder, former.LOG)
-    bundles = [decode(BlockBundle, item.data) for item in records if item.kind in (former.COMMIT, former.HISTORY)]
+    records = format_v1.log_records(folder, format_v1.LOG)
+    bundles = [decode(BlockBundle, item.data) for item in records if item.kind in (format_v1.COMMIT, format_v1.HISTORY)]
     return {bundle.block.height: bundle for bundle in bundles}
 
 
@@ -80,7 +80,7 @@ async def test_a_node_goes_on_with_all_that_it_had(
 ) -> None:
     folder = copied(name)
     bundles, genesis = logged(folder), genesis_of(folder)
-    receipts = dict(former.rows(folder / "index.sqlite", "SELECT action_id, height FROM receipts"))
+    receipts = dict(format_v1.rows(folder / "index.sqlite", "SELECT action_id, height FROM receipts"))
     with contextlib.closing(Ledger.open(folder, genesis)) as ledger:
         assert (ledger.first_height, ledger.begun_at, ledger.height) == (first, begun_at, LAST)
         assert [ledger.bundle(height) for height in range(first, LAST + 1)] == [
@@ -179,7 +179,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
     for writes in itertools.count():
         shutil.rmtree(folder)
         if name == "pruned":  # somebody went back to the earlier release by a copy, beside what the later one had left
-            former.guard(folder, files=LOCAL_FILES)
+            format_v1.guard(folder, files=LOCAL_FILES)
         shutil.copytree(kept[name], folder, dirs_exist_ok=True)
         with pytest.MonkeyPatch.context() as patched:
             Life(patched, writes)
@@ -201,7 +201,7 @@ def test_it_goes_on_wherever_it_was_killed(copied: Callable[[str], Path], kept: 
 def test_results_that_a_crash_has_taken_come_from_executing_again(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     genesis, block = genesis_of(folder), encode(logged(folder)[LAST].block)
-    last = next(path for path in former.blob_places(folder) if path.is_file() and block in path.read_bytes())
+    last = next(path for path in format_v1.blob_places(folder) if path.is_file() and block in path.read_bytes())
     os.truncate(last, last.read_bytes().index(block))
     (folder / "index.sqlite").unlink()
     with DataFolder.open(folder) as data:
@@ -227,7 +227,7 @@ def test_blocks_count_from_the_last_hole_on_if_a_start_leads_on_there(
     folder = copied(name)
     with read_world(folder) as world:
         block = world.get(world.block_at(lost).block_hash)
-    for path in (*former.segments(folder, former.LOG), *(folder / "blobs" / "packs").iterdir()):
+    for path in (*format_v1.segments(folder, format_v1.LOG), *(folder / "blobs" / "packs").iterdir()):
         path.write_bytes(path.read_bytes().replace(block, bytes(len(block))))
     with read_world(folder) as world:
         assert world.spans() == [span for span in spans if span[1] <= last]

@@ -18,7 +18,7 @@ from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.revocation import set_hash
 from agentworld_core.signing import sign
 from agentworld_node.consensus.validator import ValidatorRole
-from agentworld_node.membership import revocation_sync as reconciliation
+from agentworld_node.membership import revocation_sync
 from agentworld_node.membership.revocation_sync import RevocationComparer
 from agentworld_node.membership.service import SharedRevocations
 from tests.scraping import scraped
@@ -95,7 +95,7 @@ async def test_nodes_that_were_all_held_up_at_once_ask_each_other_and_go_on(
     """On a busy machine nobody is left who has not been away."""
     held_up = 0.0
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + held_up)
-    monkeypatch.setattr(reconciliation, "time", clock)
+    monkeypatch.setattr(revocation_sync, "time", clock)
     async with memory_world(Material(tmp_path)) as world:
         await world.commit("v0", registrations(1)[1])
         nodes = [running.node for running in world.nodes.values()]
@@ -107,7 +107,7 @@ async def test_nodes_that_were_all_held_up_at_once_ask_each_other_and_go_on(
                 "clear",
                 lambda node=node, clear=clear: (stopped.add(node.config.node_id), clear()),
             )
-        held_up = 2 * reconciliation.AWAY_SECONDS
+        held_up = 2 * revocation_sync.AWAY_SECONDS
         await eventually(lambda: len(stopped) == len(nodes), what="none votes")
         await world.commit("v0", registrations(1, prefix="b")[1])
 
@@ -129,7 +129,7 @@ async def test_a_node_without_a_quorum_looks_often_at_first_and_once_a_second_la
 async def test_cut_off_from_all_but_a_liar_a_node_votes_no_more_and_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconciliation, "AWAY_SECONDS", 1.5)
+    monkeypatch.setattr(revocation_sync, "AWAY_SECONDS", 1.5)
     async with memory_world(Material(tmp_path), start=False) as world:
         liar = world.network("v3")
 
@@ -150,7 +150,7 @@ async def test_cut_off_from_all_but_a_liar_a_node_votes_no_more_and_says_so(
 async def test_members_who_have_said_nothing_for_long_keep_nobody_voting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconciliation, "MISSED_CHECKPOINTS", 1)
+    monkeypatch.setattr(revocation_sync, "MISSED_CHECKPOINTS", 1)
     async with memory_world(Material(tmp_path), start=False) as world:
         said = b""  # "I know the same"
 

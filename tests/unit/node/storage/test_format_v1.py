@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.storage import format_v1 as former
+from agentworld_node.storage import format_v1
 from agentworld_node.storage.filesystem import LOCAL_FILES
 from agentworld_node.storage.world_file import WORLD
 from tests.unit.node.maintenance.folders import files_below
@@ -29,12 +29,12 @@ def folder(tmp_path: Path, kept: dict[str, Path]) -> Path:
     return shutil.copytree(kept["whole"], tmp_path / "data")
 
 
-def blobs(folder: Path) -> list[former.Blob]:
-    return [blob for place in former.blob_places(folder) for blob in former.blobs_in(place)]
+def blobs(folder: Path) -> list[format_v1.Blob]:
+    return [blob for place in format_v1.blob_places(folder) for blob in format_v1.blobs_in(place)]
 
 
-def records(folder: Path) -> list[former.Record]:
-    return list(former.log_records(folder, former.LOG))
+def records(folder: Path) -> list[format_v1.Record]:
+    return list(format_v1.log_records(folder, format_v1.LOG))
 
 
 def flip(path: Path, offset: int) -> None:
@@ -45,14 +45,14 @@ def flip(path: Path, offset: int) -> None:
 
 def test_all_records_are_read_in_order(folder: Path) -> None:
     found = records(folder)
-    assert len(former.segments(folder, former.LOG)) > 2
+    assert len(format_v1.segments(folder, format_v1.LOG)) > 2
     assert [record.sequence for record in found] == list(range(1, len(found) + 1))
     assert {record.kind for record in found} == {
-        former.COMMIT,
-        former.SNAPSHOT,
-        former.VOTE_LOG,
-        former.REVOCATION,
-        former.EVIDENCE,
+        format_v1.COMMIT,
+        format_v1.SNAPSHOT,
+        format_v1.VOTE_LOG,
+        format_v1.REVOCATION,
+        format_v1.EVIDENCE,
     }
     assert {blob.data is None for blob in blobs(folder)} == {True, False}
     assert bytes(range(256)) * 16 in [blob.data for blob in blobs(folder)]
@@ -62,16 +62,16 @@ def test_all_records_are_read_in_order(folder: Path) -> None:
 def test_records_may_lie_anywhere_in_what_is_read_at_once(
     folder: Path, window: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    flip(former.segments(folder, former.LOG)[0], 3000)
-    flip(former.blob_places(folder)[0], 70)
+    flip(format_v1.segments(folder, format_v1.LOG)[0], 3000)
+    flip(format_v1.blob_places(folder)[0], 70)
     expected = records(folder), blobs(folder)
-    monkeypatch.setattr(former, "_WINDOW_BYTES", window)
+    monkeypatch.setattr(format_v1, "_WINDOW_BYTES", window)
     assert (records(folder), blobs(folder)) == expected
 
 
 @pytest.mark.parametrize("offset", [0, 9, 20, 59, 61, 70, 100, 200, 3000])
 def test_damage_costs_the_record_that_it_hits(folder: Path, offset: int) -> None:
-    log, pack = former.segments(folder, former.LOG)[1], former.blob_places(folder)[0]
+    log, pack = format_v1.segments(folder, format_v1.LOG)[1], format_v1.blob_places(folder)[0]
     logged, stored = records(folder), blobs(folder)
     flip(log, offset)
     flip(pack, offset)
@@ -83,7 +83,7 @@ def test_damage_costs_the_record_that_it_hits(folder: Path, offset: int) -> None
 
 
 def test_a_record_that_was_never_finished_is_left_out(folder: Path) -> None:
-    last = former.segments(folder, former.LOG)[-1]
+    last = format_v1.segments(folder, format_v1.LOG)[-1]
     before = records(folder)
     os.truncate(last, last.stat().st_size - 1)
     assert records(folder) == before[:-1]
@@ -116,7 +116,7 @@ def test_another_failure_of_the_disk_is_no_damage(folder: Path, monkeypatch: pyt
 
 def test_a_change_of_the_pins_that_was_interrupted_is_undone(folder: Path, tmp_path: Path) -> None:
     pins, query = folder / "pins.sqlite", "SELECT key(hash), note FROM pins"
-    before = list(former.rows(pins, query))
+    before = list(format_v1.rows(pins, query))
     with contextlib.closing(sqlite3.connect(pins)) as connection:
         connection.execute("PRAGMA cache_size=1")  # so that the file changes before the end
         connection.execute("DELETE FROM pins")
@@ -125,31 +125,31 @@ def test_a_change_of_the_pins_that_was_interrupted_is_undone(folder: Path, tmp_p
         interrupted = shutil.copytree(folder, tmp_path / "interrupted")
     files = files_below(interrupted)
     assert files[interrupted / "pins.sqlite"] != pins.read_bytes()
-    assert list(former.rows(interrupted / "pins.sqlite", query)) == before != []
+    assert list(format_v1.rows(interrupted / "pins.sqlite", query)) == before != []
     assert files_below(interrupted) == files
 
 
 def test_earlier_releases_refuse_a_guarded_folder(folder: Path) -> None:
     (folder / WORLD).touch()
-    former.guard(folder, files=LOCAL_FILES)
+    format_v1.guard(folder, files=LOCAL_FILES)
     header = folder / "log" / "00000000000000000001.wal"
     # Builds with data format 1 were run against exactly these bytes. They exit with newer_format, and the earliest
     # with corrupt_log.
     assert header.read_bytes() == bytes.fromhex("38c97c05415757414c00000200000000") + bytes(44)
     assert sorted(path.name for path in folder.rglob("*")) == ["00000000000000000001.wal", "lock", "log", WORLD]
-    assert not former.is_former(folder)
+    assert not format_v1.is_former(folder)
     written = header.stat().st_mtime_ns
-    former.guard(folder, files=LOCAL_FILES)
+    format_v1.guard(folder, files=LOCAL_FILES)
     assert header.stat().st_mtime_ns == written
 
 
 def test_a_folder_is_former_as_long_as_only_old_files_have_something(tmp_path: Path, kept: dict[str, Path]) -> None:
-    assert all(former.is_former(folder) for folder in kept.values())
-    assert not former.is_former(tmp_path)
-    former.guard(tmp_path, files=LOCAL_FILES)
-    assert not former.is_former(tmp_path)
+    assert all(format_v1.is_former(folder) for folder in kept.values())
+    assert not format_v1.is_former(tmp_path)
+    format_v1.guard(tmp_path, files=LOCAL_FILES)
+    assert not format_v1.is_former(tmp_path)
     # Somebody has put an old folder back, whose log has no first segment that would take the guard's place.
     shutil.copytree(kept["pruned"], tmp_path, dirs_exist_ok=True)
-    assert former.is_former(tmp_path)
+    assert format_v1.is_former(tmp_path)
     (tmp_path / WORLD).touch()
-    assert not former.is_former(tmp_path)
+    assert not format_v1.is_former(tmp_path)

@@ -19,7 +19,7 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.ordering.rate import RateLimit
 from agentworld_core.planning.node_config import SETTINGS_FILE
 from agentworld_node.config_files import read_settings
-from agentworld_node.supervisor import reconciler as driver
+from agentworld_node.supervisor import reconciler
 from agentworld_node.supervisor import world_dir as home_module
 from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.world_dir import WorldFolder, write_file
@@ -40,7 +40,7 @@ class Clock:
 @pytest.fixture(autouse=True)
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(driver, "unix_ms", clock)
+    monkeypatch.setattr(reconciler, "unix_ms", clock)
     return clock
 
 

@@ -10,8 +10,7 @@ from agentworld_core.messages import WorldBlock
 from agentworld_node.ledger.blocks import snapshot_blobs
 from agentworld_node.network.interface import Peer
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound
-from agentworld_node.sync import blob_repair as healing
-from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync import blob_repair, peer_discovery
 from agentworld_node.sync.blobs import Content
 from agentworld_node.sync.peer_requests import PeerAsker
 from tests.unit.node.material import peer_id, registrations
@@ -72,7 +71,7 @@ async def test_a_damaged_blob_that_no_peer_gives_now_is_asked_for_again(
 async def test_a_blob_that_no_connected_peer_has_comes_from_a_provider_of_the_first_block(
     alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(finding, "key_of_block", lambda _world_id, height: f"block {height}")
+    monkeypatch.setattr(peer_discovery, "key_of_block", lambda _world_id, height: f"block {height}")
     lost = block.segments[0].content_hash
     ledgers = [one.node.ledger for one in alone.nodes.values()]
     kept = {lost: ledgers[0].blob(lost)}
@@ -113,7 +112,7 @@ async def test_a_node_that_has_lost_its_blobs_is_whole_again(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, kept_snapshots: int
 ) -> None:
     """Peers give it the blocks again, whether it has lost all or all but a snapshot."""
-    monkeypatch.setattr(healing, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(blob_repair, "RETRY_SECONDS", 0.05)
     await alone.start()
     await grow(alone, "v0", 7)
     await alone.height(7)

@@ -20,8 +20,7 @@ from agentworld_node.api.status import StatusReporter
 from agentworld_node.ledger.data_dir import VOTES
 from agentworld_node.network.interface import Peer
 from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
-from agentworld_node.sync import genesis_check
-from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync import genesis_check, peer_discovery
 from agentworld_node.sync.genesis_check import FOUNDING, GenesisCheck
 from tests.memory_network import MemoryHub
 from tests.unit.control.founders import Founders
@@ -32,7 +31,7 @@ from tests.unit.node.running import eventually, memory_world
 
 @pytest.mark.slow
 async def test_a_split_is_reported_and_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(finding, "ADMIT_SECONDS", 0.05)
+    monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.05)
     material = Material(tmp_path, validators=("v0", "v1"), parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     other = add_signature(unsigned(dataclasses.replace(material.genesis, created_at_ms=1)), signer("gov"))
     (tmp_path / "other.cbor").write_bytes(encode(other))

@@ -17,7 +17,7 @@ from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
 from agentworld_core.peer_scores import PEERS_KEPT
 from agentworld_node.ledger.records import LogStart, StoredDirectory, start_behind
 from agentworld_node.network.interface import Peer
-from agentworld_node.sync import peer_discovery as finding
+from agentworld_node.sync import peer_discovery
 from agentworld_node.sync.blob_repair import BlobHealer
 from agentworld_node.sync.blobs import Content
 from agentworld_node.sync.block_sync import GET_BLOCKS, Synchronizer
@@ -82,14 +82,16 @@ async def test_node_that_lacks_blocks_learns_the_height_and_connects_with_who_ha
         assert it.network.connected() == ("far", "peer-a")
         finder.list_peers([])
         assert "far" in it.network.connected()
-        monkeypatch.setattr(finding, "key_of_block", lambda _world_id, _height: "blocks that nobody provides yet")
+        monkeypatch.setattr(
+            peer_discovery, "key_of_block", lambda _world_id, _height: "blocks that nobody provides yet"
+        )
         await finder.find()
         assert "far" in it.network.connected()
         await far.stop()
 
 
 async def test_node_with_a_single_peer_looks_for_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(finding, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "LOOK_SECONDS", 0.01)
     async with rig(tmp_path, Chain()) as it:
         await it.peer("peer-a")
         far = it.hub.network("far")
@@ -125,7 +127,7 @@ async def test_providers_that_do_not_help_give_their_place_to_others(
 ) -> None:
     """They are not where they say, or are there and do not have the block."""
     async with rig(tmp_path, Chain()) as it:
-        liars = [f"liar-{number}" for number in range(finding.MOST_PROVIDERS)]
+        liars = [f"liar-{number}" for number in range(peer_discovery.MOST_PROVIDERS)]
         for name in (*(liars if is_there else ()), "far", "peer-b"):
             await it.hub.network(name).start()
 
@@ -148,7 +150,7 @@ class TestWhoGetsAConnection:
     async def test_a_peer_of_another_world_is_refused_for_a_while(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(finding, "ADMIT_SECONDS", 0.01)
+        monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.01)
 
         async def of_another_world(_peer_id: str, question: bytes) -> bytes:
             question_of(GetBlocks, question, world_id="borealis", limit=1024)
@@ -163,7 +165,7 @@ class TestWhoGetsAConnection:
             await eventually(lambda: it.network.connected() == ("silent",))
             (ban,) = finder.sync.asker.scores.score("peer-a").bans.values()
             assert ban.why == "it is of another world"
-            monkeypatch.setattr(finding, "monotonic_ms", lambda: ban.until_ms + 1)
+            monkeypatch.setattr(peer_discovery, "monotonic_ms", lambda: ban.until_ms + 1)
             await eventually(lambda: "peer-a" in it.network.connected())
 
     @pytest.mark.parametrize("findable", [True, False])
@@ -214,8 +216,8 @@ class TestWhoGetsAConnection:
 async def test_node_with_all_peers_finds_others_that_have_the_blocks_before_its_first_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(finding, "LOOK_SECONDS", 0.01)
-    monkeypatch.setattr(finding, "key_of_block", lambda _world_id, height: f"block {height}")
+    monkeypatch.setattr(peer_discovery, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "key_of_block", lambda _world_id, height: f"block {height}")
     chain = long_chain()
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await begin_at(it.ledger, chain, 9)
@@ -263,9 +265,9 @@ async def test_node_with_many_blocks_says_them_all_without_long_rests(
     chain = Chain()
     chain.commit(register("ada"))
     keys = [f"blocks {number}" for number in range(9)]
-    monkeypatch.setattr(finding, "REST_SECONDS", 0.01)
-    monkeypatch.setattr(finding, "PROVIDE_SECONDS", 3600)
-    monkeypatch.setattr(finding, "keys_of_blocks", lambda _world_id, _first, _last: keys)
+    monkeypatch.setattr(peer_discovery, "REST_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "PROVIDE_SECONDS", 3600)
+    monkeypatch.setattr(peer_discovery, "keys_of_blocks", lambda _world_id, _first, _last: keys)
     async with rig(tmp_path, Chain()) as it:
         await it.peer("peer-a")
         await it.apply(*chain.bundles)

@@ -14,7 +14,7 @@ from typer.testing import CliRunner, Result
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import directory_hash
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE, app
-from agentworld_node.cli.commands import audit as audit_log
+from agentworld_node.cli.commands import audit
 from agentworld_node.storage.audit_log import AUDIT
 from tests.unit.node.material import Material, next_epoch, registrations, revocation, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
@@ -79,11 +79,11 @@ async def test_the_last_entries_are_shown_in_words(world: MemoryWorld) -> None:
 
 
 async def test_new_entries_are_followed(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_log, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(audit, "LOOK_SECONDS", 0.01)
     said: list[dict[str, Any]] = []
-    monkeypatch.setattr(audit_log, "print_json", said.append)
+    monkeypatch.setattr(audit, "print_json", said.append)
     following = asyncio.create_task(
-        audit_log.tail(count=1, follow=True, gateway=world.nodes["v0"].url, output=audit_log.Output.json)
+        audit.tail(count=1, follow=True, gateway=world.nodes["v0"].url, output=audit.Output.json)
     )
     await eventually(lambda: said)
     async with world.nodes["v0"].client() as client:

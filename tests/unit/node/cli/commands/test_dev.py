@@ -20,7 +20,7 @@ from agentworld_core.errors import NotAvailable
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands import dev as developing
+from agentworld_node.cli.commands import dev
 from agentworld_node.cli.commands.dev import own_folder, running_gateway
 from agentworld_node.cli.local_worlds import LocalWorld
 from agentworld_node.cli.output import Output
@@ -46,17 +46,17 @@ async def test_a_migration_is_announced_before_the_world_starts(
     async def refuse_to_start(*_arguments: object, **_options: object) -> None:
         raise NotAvailable("not in this test")
 
-    monkeypatch.setattr(developing.Supervisor, "run", refuse_to_start)
-    monkeypatch.setattr(developing, "log_to", lambda _path: None)
-    monkeypatch.setattr(developing, "raise_open_files", lambda: None)
-    monkeypatch.setattr(developing, "is_free", lambda _port: False)
+    monkeypatch.setattr(dev.Supervisor, "run", refuse_to_start)
+    monkeypatch.setattr(dev, "log_to", lambda _path: None)
+    monkeypatch.setattr(dev, "raise_open_files", lambda: None)
+    monkeypatch.setattr(dev, "is_free", lambda _port: False)
     folder = tmp_path / "world"
-    developing.WorldFolder(folder).prepare()
+    dev.WorldFolder(folder).prepare()
     data = folder / "nodes" / "rules-0" / "data"
     data.parent.mkdir(parents=True)
     unpack(tmp_path / "legacy")["whole"].rename(data)
     with pytest.raises(NotAvailable, match="not in this test"):
-        async with developing._own_world(folder, [tmp_path / "rules.py"], [], Output.json):
+        async with dev._own_world(folder, [tmp_path / "rules.py"], [], Output.json):
             pass
     documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     (notice,) = [document["notice"] for document in documents if "notice" in document]
@@ -74,9 +74,9 @@ def test_rules_are_for_their_own_world_or_the_one_that_all_commands_mean(
         LocalWorld("fischmarkte", own, True, "http://127.0.0.1:8082"),
     ]
     for count, gateway in ((3, "http://127.0.0.1:8082"), (2, "http://127.0.0.1:8080"), (0, None)):
-        monkeypatch.setattr(developing, "local_worlds", lambda count=count: worlds[:count])
+        monkeypatch.setattr(dev, "local_worlds", lambda count=count: worlds[:count])
         assert running_gateway(own) == gateway
-    monkeypatch.setattr(developing, "local_worlds", lambda: worlds[1:2])
+    monkeypatch.setattr(dev, "local_worlds", lambda: worlds[1:2])
     assert running_gateway(own) is None, "a world of another port is left alone"
 
 
@@ -91,7 +91,7 @@ def test_a_world_that_one_key_of_this_machine_cannot_change_is_refused(
     assert "there is no such file" in refused(tmp_path / "nowhere.py")
     assert "which runs; leave --fresh out" in refused(COUNTER, "--fresh")
     assert "is not on this machine" in refused(COUNTER)
-    monkeypatch.setattr(developing, "folder_behind", lambda _gateway: tmp_path)
+    monkeypatch.setattr(dev, "folder_behind", lambda _gateway: tmp_path)
     read = GatewayClient.directory
 
     async def of_two(client: GatewayClient) -> Directory:
@@ -126,7 +126,7 @@ def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal
 
 
 def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
-    workshop = developing._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
+    workshop = dev._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
 
     def is_shown(kind: str) -> bool:
         taken = {"actor_id": "eve", "kind": kind, "payload": {}}
@@ -147,10 +147,10 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
     reads = {"find_unused_tables": AsyncMock(return_value={"nets": 2}), "read_record": AsyncMock(return_value=None)}
     reads[failing].side_effect = [GatewayUnreachable("the gateway does not answer"), reads[failing].return_value]
     for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
-        monkeypatch.setattr(developing, name, read)
-    workshop = developing._Workshop(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
+        monkeypatch.setattr(dev, name, read)
+    workshop = dev._Workshop(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
     monkeypatch.setattr(workshop, "_enact", AsyncMock(return_value=("1.0.0", None)))
-    sources = [developing._Source(script, None)]
+    sources = [dev._Source(script, None)]
     for _ in range(4):
         await workshop.take_saves(sources, prune=False)
     shown = "".join(capsys.readouterr())

@@ -17,8 +17,7 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import HashMismatch, NotFound
 from agentworld_core.world.modules.state_records import params_hash_of
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands import effect as effects
-from agentworld_node.cli.commands import proposal as governance
+from agentworld_node.cli.commands import effect, proposal
 from agentworld_node.node import Node
 from tests.unit.core.world.modules.governed import FakeSandbox, manifest
 from tests.unit.node.cli.commands.test_proposal import done, gov, put_into_force

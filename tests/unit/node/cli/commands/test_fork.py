@@ -14,7 +14,7 @@ from agentworld_core.codec import decode
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.messages import GENESIS_LIMIT
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, app
-from agentworld_node.cli.commands import fork as forking
+from agentworld_node.cli.commands import fork
 from agentworld_node.supervisor.manifests import read_manifests
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_node.supervisor.world_dir import WorldFolder
@@ -92,7 +92,7 @@ def test_what_cannot_be_made_leaves_nothing(archive: Path, tmp_path: Path, monke
     assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
     assert invoke("fork", "--as", "test", "--height", 9, *words).exit_code == NO_ANSWER
     assert invoke("fork", "--as", "test", "--genesis-hash", "0" * 64, *words).exit_code == NOT_VERIFIED
-    monkeypatch.setattr(forking, "small_world", lambda *_, **__: 1 / 0)
+    monkeypatch.setattr(fork, "small_world", lambda *_, **__: 1 / 0)
     assert invoke("fork", "--as", "test", *words).exit_code == FAILED
     assert not [*tmp_path.iterdir()]
 

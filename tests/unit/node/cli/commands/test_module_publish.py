@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands import dev as developing
+from agentworld_node.cli.commands import dev
 from agentworld_node.cli.output import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.commands.test_proposal import done, gov, here, node, put_into_force
@@ -81,8 +81,8 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
         """Take one save of a file as the command does, and return the JSON output."""
 
         async def run() -> None:
-            async with developing._workshop(f"http://{here}", "lake", Output.json) as workshop, asyncio.timeout(300):
-                sources = [developing._Source(file, None)]
+            async with dev._workshop(f"http://{here}", "lake", Output.json) as workshop, asyncio.timeout(300):
+                sources = [dev._Source(file, None)]
                 while not sources[0].was_tried:
                     await workshop.take_saves(sources, prune=prune)
 

@@ -18,12 +18,12 @@ from typer.testing import CliRunner, Result
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership import party_cards as cards
+from agentworld_core.membership import party_cards
 from agentworld_core.membership.drafts import Draft, bare, read_draft
 from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.commands.governance import given_card
-from agentworld_node.supervisor import shared_genesis as founding
+from agentworld_node.supervisor import shared_genesis
 from agentworld_node.supervisor.processes import free_port
 from tests.unit.control.parties import Party, Shared, SharedChain, party
 
@@ -158,9 +158,9 @@ VALUES = st.recursive(
 def test_whatever_a_text_holds_it_is_refused_in_words(value: Any) -> None:
     assert encode_value(value)
     with pytest.raises(InvalidField):
-        read_card(cards._text(cards.CARD, value), field="CARD")
+        read_card(party_cards._text(party_cards.CARD, value), field="CARD")
     with pytest.raises(InvalidField):
-        read_invitation(cards._text(cards.INVITATION, [value, value, [value]]), field="INVITATION")
+        read_invitation(party_cards._text(party_cards.INVITATION, [value, value, [value]]), field="INVITATION")
 
 
 def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,7 +182,7 @@ def test_parties_that_cannot_reach_each_other_found_nothing() -> None:
 
 def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.MonkeyPatch) -> None:
     card("ada")
-    monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(shared_genesis, "ANSWER_SECONDS", 0.3)
     nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
     assert "nobody answers at 127.0.0.1" in refused("join", nowhere, exit_code=NO_ANSWER)
     assert "is no invitation" in refused("join", nowhere[:-3])
@@ -193,7 +193,7 @@ def test_a_party_without_a_world_is_told_how_to_get_one(monkeypatch: pytest.Monk
 def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(founding, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(shared_genesis, "ANSWER_SECONDS", 0.3)
     shared = Shared(tmp_path / "home" / "agentworld", ("ada", "bo"))
     shutil.rmtree(shared["bo"].home.folder)
     shared["ada"].home.save_manifests([party("ada")])
@@ -216,7 +216,7 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     async def answer_with_genesis(*_arguments: object) -> Draft:
         return Draft(document=shared.genesis)
 
-    monkeypatch.setattr(founding.Meeting, "ask", answer_with_genesis)
+    monkeypatch.setattr(shared_genesis.Meeting, "ask", answer_with_genesis)
     monkeypatch.setattr("agentworld_node.cli.commands.party.up", lambda **_options: None)
     invitation = Invitation(world_id="aurora", genesis_hash=shared.pinned, peers=[f"127.0.0.1:{free_port()}"])
     result = run("join", invitation.text(), "--as", "di")

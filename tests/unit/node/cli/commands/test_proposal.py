@@ -14,9 +14,9 @@ from agentworld_client.keys import save
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.capacity import state_limit
-from agentworld_node.cli import local_worlds as local
+from agentworld_node.cli import local_worlds
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands import proposal as governance
+from agentworld_node.cli.commands import proposal
 from agentworld_node.ledger.state_view import Moment
 from agentworld_node.node import Node
 from agentworld_sandbox import WasmSandbox
@@ -58,8 +58,8 @@ def here(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     """The address by which a person may call the world, which runs on this machine with its governance key."""
     folder = tmp_path / "aurora"
     save(signer("gov"), folder / "keys" / "aurora-governance" / "g1.pem")
-    world = local.LocalWorld("aurora", folder, True, f"http://127.0.0.1:{node.http_port}")
-    monkeypatch.setattr(local, "local_worlds", lambda: [world])
+    world = local_worlds.LocalWorld("aurora", folder, True, f"http://127.0.0.1:{node.http_port}")
+    monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
     return f"localhost:{node.http_port}"
 
 
