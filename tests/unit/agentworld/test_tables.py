@@ -16,7 +16,7 @@ from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import app
 from agentworld_node.cli.commands import verify
 
-__all__ = ["auditing"]  # registers the command compare
+__all__ = ["verify"]  # registers the command compare
 
 GARDEN = """from agentworld import emit, on, rows
 

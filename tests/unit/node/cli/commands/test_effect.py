@@ -25,7 +25,7 @@ from tests.unit.node.cli.test_cli import Background, ada, background, invoke, ma
 from tests.unit.node.material import WORLD, Material, signer
 from tests.unit.node.running import MemoryWorld, RunningNode
 
-__all__ = ["ada", "background", "effects", "gov", "governance", "material"]
+__all__ = ["ada", "background", "effect", "gov", "material", "proposal"]
 
 CODE = b"courier"
 PARAMS = {"to": "x", "stamp": b"\x01\x02"}

@@ -24,7 +24,7 @@ from tests.unit.node.cli.test_cli import Background, ada, background, invoke, li
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import MemoryWorld
 
-__all__ = ["ada", "background", "governance", "material"]  # fixtures and commands that are there once imported
+__all__ = ["ada", "background", "material", "proposal"]  # fixtures and commands that are there once imported
 
 EXAMPLES = Path(__file__).parents[5] / "examples/modules"
 COUNTER = EXAMPLES / "counter/counter.wasm"
