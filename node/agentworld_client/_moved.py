@@ -1,17 +1,21 @@
-"""Keep released import paths working after their modules have moved.
+"""Keep released import paths and names working after they have been moved or renamed.
 
-An old path resolves to the same module object as the new one, so ``isinstance``, pickling and monkeypatching behave as
-before. Code in this repository must use the new paths.
+``ALIASES`` is the only record of old names. A key such as ``package.module`` is a module that has moved. Importing it
+returns the same module object as the new path, so ``isinstance`` and monkeypatching behave as before. A key such as
+``package.module:name`` is a name that has been renamed or has left its module.
+
+Type checkers do not see these aliases. Code in this repository must use the new names.
 """
 
 from __future__ import annotations
 
 import importlib
+import pkgutil
 import sys
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-MOVED = {
+ALIASES = {
     "agentworld_client.archive": "agentworld_client.audit.archive",
     "agentworld_client.archive_file": "agentworld_client.audit.archive_file",
     "agentworld_client.bucket_copy": "agentworld_control.restore.restore_point",
@@ -57,14 +61,37 @@ MOVED = {
 
 
 class MovedModules:
-    """Meta path finder and loader for the old paths in ``MOVED``."""
+    """Meta path finder and loader for the old module paths in ``ALIASES``."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in MOVED else None  # type: ignore[arg-type]
+        return ModuleSpec(name, self) if name in ALIASES else None  # type: ignore[arg-type]
 
     def create_module(self, _spec: ModuleSpec) -> None:
-        return None
+        """Let the import system create the placeholder that ``exec_module`` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
-        # The import system returns whatever is in sys.modules once this method has run.
-        sys.modules[module.__name__] = importlib.import_module(MOVED[module.__name__])
+        """Put the moved module, with its old names added, in the place of the placeholder."""
+        old_path = module.__name__
+        moved_module = importlib.import_module(ALIASES[old_path])
+        # The names are set now rather than on first use, because "from old_path import *" must find them too.
+        for alias, target in ALIASES.items():
+            path, _, name = alias.partition(":")
+            if path == old_path and name:
+                setattr(moved_module, name, pkgutil.resolve_name(target))
+        # The import system returns the entry of sys.modules once this method has run.
+        sys.modules[old_path] = moved_module
+
+
+def keep_old_names(module_path: str) -> None:
+    """Make a module that has not moved resolve its entries in ``ALIASES``. The module calls this with ``__name__``.
+
+    Each name is resolved on first use, because its new module may import the calling module.
+    """
+
+    def resolve(name: str) -> object:
+        target = ALIASES.get(f"{module_path}:{name}")
+        if target is None:
+            raise AttributeError(f"module {module_path!r} has no attribute {name!r}")
+        return pkgutil.resolve_name(target)
+
+    vars(sys.modules[module_path])["__getattr__"] = resolve

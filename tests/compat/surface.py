@@ -20,7 +20,7 @@ import sys
 import tempfile
 import textwrap
 import types
-from collections.abc import Iterator, Set
+from collections.abc import Iterator
 from itertools import zip_longest
 from pathlib import Path
 from types import ModuleType
@@ -33,22 +33,40 @@ PACKAGES = ("agentworld", "agentworld_client")
 CORE = ("codec", "errors", "hashing", "ids", "messages", "signing")
 
 IMPORTED = "imported"
+"""The recorded form of a name that a module of 0.1.0 merely imported. Such a name only has to exist."""
 
 Forms = Iterator[tuple[str, str]]
 """Names with their forms: parameters such as ``(self, height, *, timeout=5)``, a value, or words that users rely on."""
 
 
-def surface(*, whole: bool = True) -> dict[str, str]:
-    """Returns the surface of the code that is imported.
+def declared() -> dict[str, str]:
+    """Return the surface that a release of the imported code would promise. Python names count if in ``__all__``."""
+    python = (
+        form for module in public_modules() for name in module.__all__ for form in _describe(module.__name__, name)
+    )
+    return dict([*python, *_commands(), *_routes(), *_metrics()])
 
-    Unless it is ``whole``, what a module has from another one is only named, since the other one tells its form.
+
+def current() -> dict[str, str]:
+    """Return the present form of each recorded name that still exists, whether declared or not.
+
+    Version 0.1.0 had no ``__all__``, so all of its names without an underscore are recorded.
     """
-    modules = {module.__name__: module for module in _public_modules()}
-    moved = getattr(sys.modules.get("agentworld_client._moved"), "MOVED", {})
-    modules |= {old: importlib.import_module(old) for old in moved}
-    public = {module.__name__ for module in modules.values()}
-    python = dict(form for path, module in modules.items() for form in _names_in(path, module, public, whole=whole))
-    return dict([*python.items(), *_commands(), *_routes(), *_metrics()])
+    forms = dict([*_commands(), *_routes(), *_metrics()])
+    for module_path, name in recorded_python_names():
+        forms.update(_describe(module_path, name))
+    return forms
+
+
+def recorded_python_names() -> Iterator[tuple[str, str]]:
+    """Yield the module path and the name of each recorded top-level Python name."""
+    groups = json.loads(RECORDED.read_text())
+    names = {group + name for group in groups for name in groups[group]}
+    for group in groups:
+        path = group.removesuffix(".")
+        is_class = path in names and path.rpartition(".")[2][0].isupper()
+        if group.endswith(".") and group.startswith("agentworld") and not is_class:
+            yield from ((path, name) for name in groups[group])
 
 
 def recorded() -> dict[str, str]:
@@ -110,33 +128,26 @@ def _named(given: ast.arguments) -> list[tuple[str | None, str | None]]:
 # Python.
 
 
-def _public_modules() -> Iterator[ModuleType]:
+def public_modules() -> Iterator[ModuleType]:
+    """Yield the modules that declare a public API with ``__all__``."""
+    paths = [*PACKAGES, *(f"agentworld_core.{name}" for name in CORE)]
     for package in PACKAGES:
-        try:
-            found = importlib.import_module(package)
-        except ModuleNotFoundError:
-            continue  # the release had none
-        yield found
-        for each in pkgutil.iter_modules(found.__path__):
-            yield importlib.import_module(f"{package}.{each.name}")
-    for name in CORE:
-        yield importlib.import_module(f"agentworld_core.{name}")
+        paths += [
+            module.name for module in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}.")
+        ]
+    modules = map(importlib.import_module, paths)
+    return (module for module in modules if hasattr(module, "__all__"))
 
 
-def _names_in(path: str, module: ModuleType, public: Set[str], *, whole: bool) -> Forms:
-    """Yields what a module defines, and of what it imports the names whose own module is public, too."""
-    imported = {}
-    for node in ast.walk(ast.parse(inspect.getsource(module))):
-        if isinstance(node, ast.Import | ast.ImportFrom):
-            origin = getattr(node, "module", None)
-            imported |= {(each.asname or each.name).split(".")[0]: origin for each in node.names}
-    for name, value in vars(module).items():
-        if name.startswith("_") or isinstance(value, ModuleType) or imported.get(name, module.__name__) not in public:
-            continue
-        is_told = whole or name not in imported
-        yield f"{path}.{name}", _form(value) if is_told else IMPORTED
-        if is_told and inspect.isclass(value) and value.__module__.startswith("agentworld"):
-            yield from _members(f"{path}.{name}", value)
+def _describe(module_path: str, name: str) -> Forms:
+    """Yield the form of a module's name and, for a class, of its members. Yield nothing if the name is missing."""
+    module = importlib.import_module(module_path)
+    if not hasattr(module, name):
+        return
+    value = getattr(module, name)
+    yield f"{module_path}.{name}", _form(value)
+    if inspect.isclass(value) and value.__module__.startswith("agentworld"):
+        yield from _members(f"{module_path}.{name}", value)
 
 
 def _members(name: str, value: type) -> Forms:
@@ -221,10 +232,7 @@ def _routes() -> Forms:
     """Yields each route of a node with the names of its query."""
     from agentworld_node.api import server
 
-    try:
-        document = server.openapi_document(server.OPERATIONS)
-    except AttributeError:  # the first release
-        document = server.openapi_document()
+    document = server.openapi_document(server.OPERATIONS)
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             query = [each["name"] for each in operation["parameters"] if each["in"] == "query"]
@@ -260,16 +268,16 @@ def main() -> None:
         checkout = Path(sys.argv[2])
         others = [place for place in sys.path if not any(Path(place).glob("agentworld_[co]*"))]
         sys.path[:] = [str(checkout / "node"), str(checkout / "operator"), *others]
-        json.dump(surface(whole=False), sys.stdout)
+        json.dump(declared(), sys.stdout)
         return
     together = recorded()
     groups: dict[str, dict[str, str]] = {}
     for commit in sys.argv[1:]:
         found = _released(commit)
         for name in sorted(together.keys() & found.keys()):
-            if found[name] != IMPORTED and not is_kept(together[name], found[name]):
+            if not is_kept(together[name], found[name]):
                 print(f"{commit}: {name} was {together[name]}, is {found[name]}")
-        together |= {name: form for name, form in found.items() if form != IMPORTED or name not in together}
+        together |= found
     for name, form in together.items():
         end = max(name.rfind("."), name.rfind(" ")) + 1
         groups.setdefault(name[:end], {})[name[end:]] = form

@@ -14,7 +14,7 @@ from agentworld_node.cli import main
 from tests.compat import client
 from tests.compat.conftest import Relic
 from tests.compat.observe import Ended, observe, observe_routes
-from tests.compat.surface import is_kept, recorded, surface
+from tests.compat.surface import current, is_kept, recorded
 
 
 async def test_a_program_for_agents_and_auditors_works(relic: Relic) -> None:
@@ -22,7 +22,7 @@ async def test_a_program_for_agents_and_auditors_works(relic: Relic) -> None:
 
 
 def test_every_released_name_is_there_and_is_used_as_before() -> None:
-    now = surface()
+    now = current()
     changed = {name: (form, now.get(name)) for name, form in recorded().items() if not is_kept(form, now.get(name))}
     assert changed == {}
 
