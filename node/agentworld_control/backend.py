@@ -17,7 +17,7 @@ from agentworld_core.signing import Ed25519Signer
 
 
 @dataclass(frozen=True, kw_only=True)
-class Signed:
+class SignedDocuments:
     """Documents that governance has signed: revocations by key id, and the directory that is on its way."""
 
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
@@ -32,7 +32,7 @@ class HasSigners(Protocol):
         ...
 
 
-class Home(HasSigners, Protocol):
+class Backend(HasSigners, Protocol):
     """Private keys, signed documents and nodes of one world; keys go by name of the MembershipKey."""
 
     def ring(self, key: str) -> KeyRing:
@@ -62,11 +62,11 @@ class Home(HasSigners, Protocol):
         """Destroys private keys; their public halves stay known."""
         ...
 
-    def signed(self) -> Signed:
+    def signed(self) -> SignedDocuments:
         """Returns the documents as stored last."""
         ...
 
-    async def store(self, signed: Signed) -> None:
+    async def store(self, signed: SignedDocuments) -> None:
         """Stores the documents, where they differ."""
         ...
 
@@ -83,7 +83,7 @@ class Home(HasSigners, Protocol):
         ...
 
 
-def needs_new_key(key: str, key_id: str, generation: int) -> InvalidField:
+def key_reuse_error(key: str, key_id: str, generation: int) -> InvalidField:
     """Returns the error that a generation cannot be made of the public key that another one has."""
     return InvalidField(
         f"generation {generation} of {key} needs another key than {key_id}, which an earlier one has",

@@ -10,9 +10,9 @@ from agentworld_client.util.text import listing as listing  # noqa: PLC0414 - a 
 from agentworld_core.dataclass import dataclass
 
 TRUE, FALSE, UNKNOWN = "True", "False", "Unknown"
-MAX_MESSAGE = 2048
+MAX_MESSAGE_LENGTH = 2048
 
-Stored = Mapping[str, Mapping[str, Any]]
+StoredConditions = Mapping[str, Mapping[str, Any]]
 """Conditions as they were written last, by type."""
 
 
@@ -150,7 +150,7 @@ def unknown(kind: str, reason: str, message: str) -> Condition:
     return Condition(type=kind, status=UNKNOWN, reason=reason, message=message)
 
 
-def dated(found: Iterable[Condition], before: Stored, *, now_ms: int) -> list[dict[str, Any]]:
+def serialize_conditions(found: Iterable[Condition], before: StoredConditions, *, now_ms: int) -> list[dict[str, Any]]:
     """Returns conditions as they are written; the transition time of one moves only when its status does."""
     rows = []
     for item in found:
@@ -162,7 +162,7 @@ def dated(found: Iterable[Condition], before: Stored, *, now_ms: int) -> list[di
                 "status": item.status,
                 "lastTransitionTime": known["lastTransitionTime"] if same else timestamp(now_ms),
                 "reason": item.reason,
-                "message": item.message[:MAX_MESSAGE],
+                "message": item.message[:MAX_MESSAGE_LENGTH],
             }
         )
     return rows

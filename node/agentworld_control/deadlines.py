@@ -14,7 +14,7 @@ from typing import Any
 from agentworld_client.util.clock import parse_time, timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, listing, true
-from agentworld_control.health import STALLED_MS, Situation
+from agentworld_control.health import STALLED_MS, ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.parties import parties
@@ -64,7 +64,7 @@ def keep_deadline(stored: object, *, now_ms: int, timeout_ms: int = STALLED_MS) 
 
 
 def check_deadlines(
-    now: Situation,
+    now: ObservedWorld,
     findings: Sequence[Condition],
     stored: Sequence[Mapping[str, Any]],
     *,
@@ -91,7 +91,7 @@ def check_deadlines(
     return Deadlines(waits=tuple(rows), overdue=(true(reasons.DEGRADED, reasons.PROGRESS_DEADLINE_EXCEEDED, message),))
 
 
-def _select_waits(now: Situation, findings: Sequence[Condition]) -> list[Condition]:
+def _select_waits(now: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
     """Return the findings that need a deadline."""
     spec = now.topology.world.spec
     faults = {finding.reason for finding in findings if finding.type == reasons.DEGRADED}
@@ -122,7 +122,7 @@ def _select_waits(now: Situation, findings: Sequence[Condition]) -> list[Conditi
     return [*stalls, *waits]
 
 
-def _identify(now: Situation, wait: Condition) -> str:
+def _identify(now: ObservedWorld, wait: Condition) -> str:
     """Return an id that stays the same for as long as a wait makes no progress."""
     if wait.type == reasons.MOVING:
         state = ""  # reason and message change from one failed round to the next
@@ -138,13 +138,13 @@ def _identify(now: Situation, wait: Condition) -> str:
     return content_id(f"{wait.type} {state}".encode())[:16]
 
 
-def _timeout_ms(now: Situation, wait: Condition) -> int:
+def _timeout_ms(now: ObservedWorld, wait: Condition) -> int:
     if wait.reason == reasons.ROLLING and now.directory is not None:
         return STALLED_MS + PARTY_TURN_MS * len(parties(now.directory))  # each party first waits for its turn
     return STALLED_MS
 
 
-def _describe_nodes(now: Situation) -> Iterator[str]:
+def _describe_nodes(now: ObservedWorld) -> Iterator[str]:
     """Yield each node that should run and is not ready, with the reason."""
     for name in now.listeners if now.genesis_hash else ():
         status = now.statuses.get(name)
@@ -156,7 +156,7 @@ def _describe_nodes(now: Situation) -> Iterator[str]:
             yield f"{name}: {reason or 'not in sync'}"
 
 
-def _describe_rotations(now: Situation) -> Iterator[str]:
+def _describe_rotations(now: ObservedWorld) -> Iterator[str]:
     rotations = now.membership.plan.rotations if now.membership.plan else {}
     for name, rotation in rotations.items():
         if isinstance(rotation.step, Wait) and not is_at_rest(rotation.step):

@@ -1,6 +1,6 @@
 """Judge of a world: what is wrong with it or under way, why, and what to do, the same on one machine and on Kubernetes.
 
-A home of a world describes the ``Situation`` and adds findings that it alone can make, about processes or pods.
+A home of a world describes the ``ObservedWorld`` and adds findings that it alone can make, about processes or pods.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from agentworld_client.status import (
 from agentworld_client.util.clock import parse_time, timestamp
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition, Stored, false, true, unknown
+from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, false, true, unknown
 from agentworld_control.genesis_mismatch import describe_mismatch
-from agentworld_control.membership import MembershipPass, Observation
+from agentworld_control.membership import MembershipResult, Observation
 from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -46,10 +46,10 @@ STALLED_MS = 300_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Situation(Observation):
+class ObservedWorld(Observation):
     """What a home knows of its world at the end of a pass, and what it says in its own way."""
 
-    membership: MembershipPass = dataclasses.field(default_factory=MembershipPass)
+    membership: MembershipResult = dataclasses.field(default_factory=MembershipResult)
     genesis_hash: str = ""
     lost_keys: Mapping[str, InvalidField] = dataclasses.field(default_factory=dict)
     """Keys and documents that are gone or unusable, by resource, such as ``MembershipKey root``."""
@@ -284,7 +284,7 @@ _OBSERVED = (
 """The conditions that depend on the answers of the nodes."""
 
 
-def mark_unobserved(before: Stored, reason: str) -> list[Condition]:
+def mark_unobserved(before: StoredConditions, reason: str) -> list[Condition]:
     """Return the healthy conditions as Unknown, for a pass that cannot poll the nodes. Known faults stay reported."""
     healthy = [kind for kind in _OBSERVED if before.get(kind, {}).get("status") == TRUE]
     return [unknown(kind, reason, "the nodes are not checked until the cause in Degraded is fixed") for kind in healthy]
@@ -341,13 +341,15 @@ def _pressing(found: Condition) -> int:
     return _LATER.index(found.reason) + 1 if found.reason in _LATER else 0
 
 
-def judge(now: Situation, before: Stored, *, found: Iterable[Condition] = ()) -> list[Condition]:
-    """Returns all findings about a world; of each type the first counts (``one_of_each``).
+def evaluate_health(
+    now: ObservedWorld, before: StoredConditions, *, found: Iterable[Condition] = ()
+) -> list[Condition]:
+    """Returns all findings about a world; of each type the first counts (``merge_findings``).
 
     ``before`` are the conditions that were written last, and ``found`` is what only this home can see.
     """
     quorum = [*_quorum(now, before)]
-    found = [*found, *about_manifests(now.topology, now.genesis), *_progressing(now)]
+    found = [*found, *check_manifests(now.topology, now.genesis), *_progressing(now)]
     found += [*_directory(now), *_revocations(now, before), *_others(now)]
     said = {item.reason: item.message for item in reversed(found)}
     if now.topology.party and now.genesis is not None:
@@ -362,7 +364,7 @@ def judge(now: Situation, before: Stored, *, found: Iterable[Condition] = ()) ->
     return [*found, *_unknown(now)]
 
 
-def one_of_each(found: Sequence[Condition]) -> list[Condition]:
+def merge_findings(found: Sequence[Condition]) -> list[Condition]:
     """Returns all conditions of a World: the first finding of each type; Degraded tells of all, so that none hides.
 
     What is not as it should be stands first, with Degraded at the top: so people read it in ``kubectl describe``.
@@ -386,7 +388,7 @@ def one_of_each(found: Sequence[Condition]) -> list[Condition]:
 _STATE_LIMIT_FIELD = "spec.genesis.maxStateBytes"
 
 
-def about_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Condition]:
+def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Condition]:
     """Yields what follows from manifests alone, and people may not have expected."""
     world = topology.world
     if topology.problems:
@@ -414,7 +416,7 @@ def about_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
         yield false(reasons.FIELDS_EFFECTIVE, reasons.NOT_YET_EFFECTIVE, f"{_joined(says)}. Remove what has no effect")
 
 
-def _beginning(now: Situation, found: Sequence[Condition]) -> Iterator[Condition]:
+def _beginning(now: ObservedWorld, found: Sequence[Condition]) -> Iterator[Condition]:
     """Yields the genesis. Before there is one, whatever keeps it from being made keeps all else from going on."""
     if now.genesis_hash:
         yield true(reasons.INITIALIZED, message=f"genesis {now.genesis_hash}")
@@ -426,7 +428,7 @@ def _beginning(now: Situation, found: Sequence[Condition]) -> Iterator[Condition
     yield dataclasses.replace(why, type=reasons.PROGRESSING, status=TRUE if is_busy else FALSE)
 
 
-def _faults(now: Situation) -> Iterator[tuple[str, str]]:
+def _faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
     """Yields reason and message of what is wrong with blocks, keys and members."""
     if mismatch := describe_mismatch(now.statuses.values(), is_party=bool(now.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
@@ -459,7 +461,7 @@ def _faults(now: Situation) -> Iterator[tuple[str, str]]:
             yield reasons.EQUIVOCATION, f"{says}: {remedy}; `agentworld evidence list` shows the proof"
 
 
-def _goes_on_without(now: Situation, refusal: RefusedChange) -> bool:
+def _goes_on_without(now: ObservedWorld, refusal: RefusedChange) -> bool:
     """True when those who stay could go on at once without those who leave, and have all blocks."""
     if now.directory is None or refusal.reason != TOO_MANY_LEAVING:
         return False
@@ -468,7 +470,7 @@ def _goes_on_without(now: Situation, refusal: RefusedChange) -> bool:
     return have_all(dataclasses.replace(now.directory, members=staying), answers)
 
 
-def _away(now: Situation, before: Stored) -> Iterator[tuple[str, str]]:
+def _away(now: ObservedWorld, before: StoredConditions) -> Iterator[tuple[str, str]]:
     """Yields who cannot vote, once enough validators could.
 
     Who is restarted on purpose is no trouble as such, and does not end one that was there before.
@@ -486,7 +488,7 @@ def _away(now: Situation, before: Stored) -> Iterator[tuple[str, str]]:
         yield reasons.NODES_NOT_READY, f"cannot vote now: {listing(names)}. The status of each Validator says why"
 
 
-def _quorum(now: Situation, before: Stored) -> Iterator[Condition]:
+def _quorum(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     kind = reasons.QUORUM_AVAILABLE
     if now.topology.world.spec.hibernated:
         yield _hibernated(kind)
@@ -514,7 +516,7 @@ def _quorum(now: Situation, before: Stored) -> Iterator[Condition]:
         yield false(kind, reason, f"{says}. No block is committed until they do; {_loss(now)}")
 
 
-def _others(now: Situation) -> Iterator[Condition]:
+def _others(now: ObservedWorld) -> Iterator[Condition]:
     """Yields what the members that others run mean for the world. Of their nodes nothing else is known here."""
     if now.membership.in_force is None:
         return
@@ -525,7 +527,7 @@ def _others(now: Situation) -> Iterator[Condition]:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, found)
 
 
-def _tolerance(now: Situation, quorum: Sequence[Condition]) -> Iterator[Condition]:
+def _tolerance(now: ObservedWorld, quorum: Sequence[Condition]) -> Iterator[Condition]:
     """Yield that the validators which are away have used up the fault tolerance. A planned restart does not count."""
     if now.directory is None or now.topology.world.spec.hibernated:
         return
@@ -541,7 +543,7 @@ def _tolerance(now: Situation, quorum: Sequence[Condition]) -> Iterator[Conditio
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, message)
 
 
-def _clocks(now: Situation) -> Iterator[Condition]:
+def _clocks(now: ObservedWorld) -> Iterator[Condition]:
     """Yield the wrong clocks. Those of other parties cost fault tolerance, but are not this World's to fix."""
     skews: dict[str, clock_skew.ClockSkew] = {}
     for _, status in sorted(now.statuses.items()):
@@ -557,7 +559,7 @@ def _clocks(now: Situation) -> Iterator[Condition]:
         yield false(reasons.FAULT_TOLERANT, CLOCKS_DIFFER, _joined([*others, clock_skew.REMEDY]))
 
 
-def _proposals(now: Situation) -> Iterator[Condition]:
+def _proposals(now: ObservedWorld) -> Iterator[Condition]:
     """Yield the open proposals of a shared world with their next step. Nothing else tells a party about them."""
     newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
     if not now.topology.party or newest is None or now.directory is None:
@@ -583,7 +585,7 @@ def _proposals(now: Situation) -> Iterator[Condition]:
         yield false(reasons.PROGRESSING, reasons.PROPOSAL_OPEN, _joined(sentences))
 
 
-def _unknown(now: Situation) -> Iterator[Condition]:
+def _unknown(now: ObservedWorld) -> Iterator[Condition]:
     """Yield Unknown for the conditions that would otherwise be True only because no validator reports a fault."""
     if any(node.name in now.statuses for node in now.validators) and now.directory is not None:
         return
@@ -594,7 +596,7 @@ def _unknown(now: Situation) -> Iterator[Condition]:
             yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
 
 
-def _why_no_quorum(now: Situation, before: str) -> str:
+def _why_no_quorum(now: ObservedWorld, before: str) -> str:
     """Returns the reason for a missing quorum; a world of few validators lacks it whenever one is restarted."""
     if before not in _HAD_QUORUM:
         return reasons.STARTING
@@ -604,13 +606,13 @@ def _why_no_quorum(now: Situation, before: str) -> str:
     return reasons.RESTARTING if is_planned else reasons.QUORUM_LOST
 
 
-def _loss(now: Situation) -> str:
+def _loss(now: ObservedWorld) -> str:
     """Returns what a world that stands still has lost: nothing but keys can be, and without them it stands for ever."""
     names = [node.name for node in now.validators if node.key in now.membership.lost and not now.can_vote(node)]
     return f"restore the lost keys of {listing(names)} as {reasons.INVALID_KEY} says" if names else "nothing is lost"
 
 
-def _lost_blocks(now: Situation) -> str:
+def _lost_blocks(now: ObservedWorld) -> str:
     """Returns what to do when no node has the newest blocks that are known of; empty while one has, or may have."""
     left = max((status.head.height for status in now.statuses.values()), default=0)
     if left >= now.reached or now.directory is None:
@@ -632,14 +634,14 @@ def _lost_blocks(now: Situation) -> str:
     return f"{who} {says}. {'; '.join(steps)}"
 
 
-def _ready(now: Situation, quorum: Iterable[Condition]) -> Iterator[Condition]:
+def _ready(now: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
     """Yields why clients cannot use the world."""
     yield from (dataclasses.replace(item, type=reasons.READY) for item in quorum)
     if now.topology.world.spec.gateway.replicas and not now.serves_clients:
         yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet: clients cannot reach the world")
 
 
-def _progressing(now: Situation) -> Iterator[Condition]:
+def _progressing(now: ObservedWorld) -> Iterator[Condition]:
     """Yields what is under way with members, keys and nodes."""
     kind, pending = reasons.PROGRESSING, now.membership.pending
     if now.unsigned:
@@ -669,7 +671,7 @@ def _progressing(now: Situation) -> Iterator[Condition]:
         yield true(kind, reasons.ROTATION, f"keys under way: {listing(rotating)}")
 
 
-def _moving(now: Situation) -> Iterator[Condition]:
+def _moving(now: ObservedWorld) -> Iterator[Condition]:
     kind = reasons.MOVING
     verdict = progress_of(now.statuses.values(), now.directory)
     if now.topology.world.spec.hibernated:
@@ -684,7 +686,7 @@ def _moving(now: Situation) -> Iterator[Condition]:
         yield unknown(kind, reasons.STARTING, "no validator has caught up, so none knows whether a block is due")
 
 
-def _directory(now: Situation) -> Iterator[Condition]:
+def _directory(now: ObservedWorld) -> Iterator[Condition]:
     kind, pending = reasons.DIRECTORY_CONVERGED, now.membership.pending
     if now.directory is None:
         yield unknown(kind, reasons.NODES_UNREACHABLE, f"no node answers; {_SEE_VALIDATORS}")
@@ -704,7 +706,7 @@ def _directory(now: Situation) -> Iterator[Condition]:
         yield false(kind, reasons.NODES_PENDING, f"{says}; they fetch it by themselves")
 
 
-def _revocations(now: Situation, before: Stored) -> Iterator[Condition]:
+def _revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     kind, plan = reasons.REVOCATIONS_CONVERGED, now.membership.revocations
     if plan.refused:
         says = _joined(f"key {key_id} is not revoked: {why}" for key_id, why in plan.refused.items())
@@ -740,10 +742,10 @@ def _revocations(now: Situation, before: Stored) -> Iterator[Condition]:
         remedy = "They take over by themselves what they lack; if it lasts, read their logs"
         yield false(kind, reasons.NODES_DIVERGED, f"{says}. {remedy}")
     if plan.unknown:
-        yield true(kind, reasons.UNKNOWN_KEY, no_such_key(plan.unknown))
+        yield true(kind, reasons.UNKNOWN_KEY, describe_unknown_keys(plan.unknown))
 
 
-def _unsigned_revocations(now: Situation) -> Iterator[Condition]:
+def _unsigned_revocations(now: ObservedWorld) -> Iterator[Condition]:
     """Yield the entries of ``spec.revoked`` that have not been signed yet, and so have reached no node."""
     plan, spec = now.membership.revocations, now.topology.world.spec
     listed = [entry.key_id for entry in now.directory.revoked] if now.directory else []
@@ -761,13 +763,13 @@ def _unsigned_revocations(now: Situation) -> Iterator[Condition]:
     yield false(reasons.REVOCATIONS_CONVERGED, reasons.REVOCATION_PENDING, message)
 
 
-def no_such_key(key_ids: Sequence[str]) -> str:
+def describe_unknown_keys(key_ids: Sequence[str]) -> str:
     """Returns what a person should know who has revoked keys that the world does not have."""
     says = f"no key of this world has such an id, so it revokes nothing: {listing(key_ids)}"
     return f"{says}. `agentworld keys list` shows the ids"
 
 
-def _alerts(now: Situation, before: Stored) -> Iterator[Condition]:
+def _alerts(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     if now.missing_secrets:
         says = f"{_joined(now.missing_secrets)}. The alerts wait, and go out once it is there"
         yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, says)
@@ -801,7 +803,7 @@ def _on_its_way(pending: Directory) -> str:
     return f"the next list of members (epoch {pending.epoch}: {pending.reason}) is signed, and in force in a few blocks"
 
 
-def _unsigned(now: Situation, drafts: Sequence[Draft]) -> str:
+def _unsigned(now: ObservedWorld, drafts: Sequence[Draft]) -> str:
     """Returns which documents wait, who has to sign them, and by which command."""
     says = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
     if not drafts[0].is_shared:  # all are to be signed, and the command is too long to repeat

@@ -26,13 +26,18 @@ from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, in_step
 from agentworld_client.util.clock import parse_time
-from agentworld_control.backend import Home, Signed
-from agentworld_control.backend import needs_new_key as needs_new_key  # noqa: PLC0414 - programs import these from here
-from agentworld_control.signature_collector import Collector, PartyCollector, governance_names, governance_signers
+from agentworld_control.backend import Backend, SignedDocuments
+from agentworld_control.backend import key_reuse_error as key_reuse_error  # noqa: PLC0414 - programs import these from here
+from agentworld_control.signature_collector import (
+    PartySignatureCollector,
+    SignatureCollector,
+    governance_names,
+    governance_signers,
+)
+from agentworld_control.signature_collector import create_genesis as create_genesis  # noqa: PLC0414
 from agentworld_control.signature_collector import draft_of_genesis as draft_of_genesis  # noqa: PLC0414
-from agentworld_control.signature_collector import make_genesis as make_genesis  # noqa: PLC0414
+from agentworld_control.signature_collector import merge_stored_signatures as merge_stored_signatures  # noqa: PLC0414
 from agentworld_control.signature_collector import sign_for_governance as sign_for_governance  # noqa: PLC0414
-from agentworld_control.signature_collector import with_signatures as with_signatures  # noqa: PLC0414
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.membership.cosigning import Cosigner, History
@@ -75,7 +80,7 @@ from agentworld_core.signing import signed_bytes, verify_bytes
 
 log = logging.getLogger(__name__)
 
-REFUSED_MS = 10_000
+REFUSAL_BACKOFF_MS = 10_000
 """How long no other directory is signed after one that every node refused for good."""
 
 _NAME_TAKEN = (
@@ -113,7 +118,7 @@ class Refusal:
 
 
 @dataclass(frozen=True, kw_only=True)
-class MembershipPass:
+class MembershipResult:
     """Result of one pass.
 
     ``directory`` is in force, None while no node answers; ``pending`` is on its way. ``active`` has the signing key id
@@ -155,20 +160,20 @@ class MembershipPass:
         return None if self.behind else self.directory
 
 
-async def drive_membership(
-    home: Home, seen: Observation, *, acting: bool, before: MembershipPass | None = None
-) -> MembershipPass:
+async def reconcile_membership(
+    home: Backend, seen: Observation, *, acting: bool, before: MembershipResult | None = None
+) -> MembershipResult:
     """Takes members, keys and revocations of a world one step further; without ``acting`` it changes nothing.
 
     ``before`` is the result of the last pass over the same genesis; it saves requests, and may be lost.
     """
-    return await _Driver(home, seen).run(before or MembershipPass(), acting=acting)
+    return await _MembershipReconciler(home, seen).run(before or MembershipResult(), acting=acting)
 
 
-class _Driver:
+class _MembershipReconciler:
     """One pass; every step returns its result, and ``run`` puts them together."""
 
-    def __init__(self, home: Home, seen: Observation):
+    def __init__(self, home: Backend, seen: Observation):
         self._home = home
         self._seen = seen
         self._topology = seen.topology
@@ -189,7 +194,7 @@ class _Driver:
             for name, status in seen.statuses.items()
         }
 
-    async def run(self, before: MembershipPass, *, acting: bool) -> MembershipPass:
+    async def run(self, before: MembershipResult, *, acting: bool) -> MembershipResult:
         # 1. Follow the directories.
         signed = self._home.signed()
         proven = await self._directory_in_force(before)
@@ -200,7 +205,7 @@ class _Driver:
         lost = tuple(item for item in before.wrong_keys if item[0] in before.lost)
         if current is not None and acting:
             lost = await self._recover(current, signed.revocations)
-        found = MembershipPass(
+        found = MembershipResult(
             directory=proven,
             behind=behind,
             history=self._history,
@@ -219,7 +224,7 @@ class _Driver:
             return replace(found, active=await self._write_key_folders(found.active, ()))
         return found
 
-    def _still_unknown(self, before: MembershipPass) -> tuple[str, ...]:
+    def _still_unknown(self, before: MembershipResult) -> tuple[str, ...]:
         """Return the entries of ``spec.revoked`` that matched no key when the directory was last known.
 
         Without this, a mistyped id would count as a pending revocation whenever no node answers.
@@ -229,8 +234,14 @@ class _Driver:
         return tuple(key_id for key_id in listed if key_id in unknown)
 
     async def _step(
-        self, current: Directory, found: MembershipPass, before: MembershipPass, signed: Signed, *, acting: bool
-    ) -> MembershipPass:
+        self,
+        current: Directory,
+        found: MembershipResult,
+        before: MembershipResult,
+        signed: SignedDocuments,
+        *,
+        acting: bool,
+    ) -> MembershipResult:
         # 2. Revoke.
         statements = {**signed.revocations, **await self._learned(current, signed.revocations)}
         collector = self._collector(current, before, acting=acting)
@@ -267,9 +278,9 @@ class _Driver:
         await collector.keep(waiting, found.statements)
         return replace(found, unsigned=waiting)
 
-    def _collector(self, current: Directory, before: MembershipPass, *, acting: bool) -> Collector:
+    def _collector(self, current: Directory, before: MembershipResult, *, acting: bool) -> SignatureCollector:
         if not is_shared(current):
-            return Collector(self._home, self._topology, current, before.unsigned)
+            return SignatureCollector(self._home, self._topology, current, before.unsigned)
         cosigner = Cosigner(
             party=self._topology.party,
             current=current,
@@ -280,11 +291,11 @@ class _Driver:
             peer_ids=list(self._seen.peer_ids.values()),
             now_ms=self._seen.now_ms,
         )
-        return PartyCollector(self._home, self._topology, cosigner, before.unsigned, sorted(self._reports))
+        return PartySignatureCollector(self._home, self._topology, cosigner, before.unsigned, sorted(self._reports))
 
     # Step 1: the directory in force, and what follows from it
 
-    async def _directory_in_force(self, before: MembershipPass) -> Directory | None:
+    async def _directory_in_force(self, before: MembershipResult) -> Directory | None:
         """Returns the newest directory that a node proves, None when no node does; notes history and who runs whom."""
         genesis = self._seen.genesis
         if genesis is None:
@@ -465,8 +476,8 @@ class _Driver:
         return found
 
     async def _revoke(
-        self, current: Directory, found: MembershipPass, signed: Signed, collector: Collector
-    ) -> MembershipPass:
+        self, current: Directory, found: MembershipResult, signed: SignedDocuments, collector: SignatureCollector
+    ) -> MembershipResult:
         """Signs the revocations that are due, and gives each node those that it does not confirm."""
         statements, wrong, drafts = dict(found.statements), list(found.wrong_keys), []
         for request in found.revocations.sign:
@@ -480,7 +491,7 @@ class _Driver:
                 signatures=(),
             )
             try:
-                wished_ms = time_of_manifest(request.entry.at, field="spec.revoked")
+                wished_ms = parse_manifest_time(request.entry.at, field="spec.revoked")
                 statement = collector.revocation(unsigned, wished_ms, statements)
                 draft = collector.waiting(statement, statements)
                 if draft is None:
@@ -536,7 +547,7 @@ class _Driver:
 
     # Step 3: the plan
 
-    def _inputs(self, current: Directory, found: MembershipPass) -> MembershipInputs:
+    def _inputs(self, current: Directory, found: MembershipResult) -> MembershipInputs:
         reports = self._reports
         # A lost key gets a successor as long as governance can sign that nodes trust it.
         governs = all(self._keys[name].spec.purpose == "Validator" for name in found.lost)
@@ -565,8 +576,8 @@ class _Driver:
     # Steps 4 to 6: keys, the next directory, key folders
 
     async def _carry_out(
-        self, current: Directory, found: MembershipPass, plan: UpkeepPlan, collector: Collector
-    ) -> MembershipPass:
+        self, current: Directory, found: MembershipResult, plan: UpkeepPlan, collector: SignatureCollector
+    ) -> MembershipResult:
         """Does what the plan asks for; whatever fails is tried again in the next pass."""
         active = {**found.active, **dict(plan.switch)}
         due, wrong = [], list(found.wrong_keys)
@@ -597,8 +608,12 @@ class _Driver:
         return replace(found, active=active)
 
     async def _publish_directory(
-        self, current: Directory, found: MembershipPass, changes: DirectoryChanges | None, collector: Collector
-    ) -> MembershipPass:
+        self,
+        current: Directory,
+        found: MembershipResult,
+        changes: DirectoryChanges | None,
+        collector: SignatureCollector,
+    ) -> MembershipResult:
         """Signs the next epoch when one is due and none is on its way, and submits the one that is."""
         before = found
         announced = any(report.pending_epoch > current.epoch for report in self._reports.values())
@@ -613,7 +628,7 @@ class _Driver:
                     return replace(found, unsigned=(*found.unsigned, draft))
                 log.info("directory epoch %d of %s: %s", proposed.epoch, proposed.world_id, proposed.reason)
                 found = replace(found, pending=proposed, moved=True)
-        signed = Signed(revocations=found.statements, directory=found.pending)
+        signed = SignedDocuments(revocations=found.statements, directory=found.pending)
         await self._home.store(signed)
         if found.pending is None:
             return found
@@ -630,7 +645,9 @@ class _Driver:
         await self._home.store(replace(signed, directory=None))
         if not collector.binds and refusal.error.reason in (FORKED, OUTDATED):
             return replace(found, pending=None)  # another party was first
-        return replace(found, pending=None, refused_directory=refusal, refused_until_ms=self._seen.now_ms + REFUSED_MS)
+        return replace(
+            found, pending=None, refused_directory=refusal, refused_until_ms=self._seen.now_ms + REFUSAL_BACKOFF_MS
+        )
 
     async def _submit(self, pending: Directory) -> Refusal | None:
         """Gives the directory to every node that lacks it; returns a refusal when every node refuses it for good."""
@@ -710,7 +727,7 @@ async def follow_directories(node: GatewayClient, known: Directory, epoch: int) 
     return known
 
 
-def time_of_manifest(text: str, *, field: str) -> int:
+def parse_manifest_time(text: str, *, field: str) -> int:
     """Returns the milliseconds since 1970 of a time in a manifest, 0 for no text; InvalidField for other text."""
     if not text:
         return 0

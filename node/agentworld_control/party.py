@@ -14,11 +14,11 @@ from agentworld_core.planning.genesis import member_of
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
-INVITED_TO = 8
+MAX_INVITATION_PEERS = 8
 """So many addresses an invitation has at most."""
 
 
-def card_of(home: HasSigners, topology: Topology, identities: Mapping[str, Ed25519Signer]) -> Card | None:
+def build_card(home: HasSigners, topology: Topology, identities: Mapping[str, Ed25519Signer]) -> Card | None:
     """Returns the signed card of a party, None while a key or an identity is missing; these go by name of the node."""
     names = [topology.governance_keys[0], *(node.key for node in topology.members)]
     newest = {name: max(found.items()) for name in names if (found := home.signers(name))}
@@ -37,7 +37,7 @@ def card_of(home: HasSigners, topology: Topology, identities: Mapping[str, Ed255
     return Card(keys[names[0]], tuple(members)).signed(signers)
 
 
-def invitation_to(directory: Directory, genesis_hash: str) -> Invitation:
+def build_invitation(directory: Directory, genesis_hash: str) -> Invitation:
     """Returns the invitation to a world, with the addresses of the members of a directory."""
     addresses = [address for member in directory.members if (address := address_of(member))]
-    return Invitation(world_id=directory.world_id, genesis_hash=genesis_hash, peers=addresses[:INVITED_TO])
+    return Invitation(world_id=directory.world_id, genesis_hash=genesis_hash, peers=addresses[:MAX_INVITATION_PEERS])

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar, cast
 
-from agentworld_control.backend import HasSigners, Home
+from agentworld_control.backend import Backend, HasSigners
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.membership.cosigning import Cosigner
 from agentworld_core.membership.directory import check_next_directory, check_proposal
@@ -30,7 +30,7 @@ _T = TypeVar("_T")
 _Signable = TypeVar("_Signable", Directory, Revocation)
 
 
-class Collector:
+class SignatureCollector:
     """The signatures of one pass, in a world of one home.
 
     ``earlier`` are the documents that waited after the pass before. Each ``revoked`` has the ids of the keys whose
@@ -40,11 +40,11 @@ class Collector:
     binds = True
     """Whether a directory that lacks signatures keeps this home from signing another one for its epoch."""
 
-    def __init__(self, home: Home, topology: Topology, current: Directory, earlier: Sequence[Draft]):
+    def __init__(self, home: Backend, topology: Topology, current: Directory, earlier: Sequence[Draft]):
         self._home = home
         self._topology = topology
         self._current = current
-        self._brought = read_copies(home)
+        self._brought = read_stored_drafts(home)
         self._copies = [*earlier, *self._brought]
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
@@ -121,13 +121,13 @@ class Collector:
         return cast("_Signable", functools.reduce(Draft.merged, self._copies, draft).document)
 
 
-class PartyCollector(Collector):
+class PartySignatureCollector(SignatureCollector):
     """The same for one party of a shared world, whose ``nodes`` carry documents to the others and back."""
 
     binds = False  # others propose for the same epoch, and a block decides
 
     def __init__(
-        self, home: Home, topology: Topology, cosigner: Cosigner, earlier: Sequence[Draft], nodes: Sequence[str]
+        self, home: Backend, topology: Topology, cosigner: Cosigner, earlier: Sequence[Draft], nodes: Sequence[str]
     ):
         super().__init__(home, topology, cosigner.current, earlier)
         self._cosigner = cosigner
@@ -185,7 +185,7 @@ class PartyCollector(Collector):
 
 
 def sign_for_governance(
-    home: Home, topology: Topology, document: _T, trusted: Iterable[KeyEntry], *, revoked: Collection[str]
+    home: Backend, topology: Topology, document: _T, trusted: Iterable[KeyEntry], *, revoked: Collection[str]
 ) -> _T:
     """Returns the document signed with every governance key of the home that is trusted and not revoked.
 
@@ -204,8 +204,13 @@ def governance_signers(home: HasSigners, topology: Topology) -> list[Ed25519Sign
     return [signer for name in governance for signer in home.signers(name).values()]
 
 
-def make_genesis(
-    home: Home, topology: Topology, peer_ids: Mapping[str, str], *, now_ms: int, modules: Sequence[GenesisModule] = ()
+def create_genesis(
+    home: Backend,
+    topology: Topology,
+    peer_ids: Mapping[str, str],
+    *,
+    now_ms: int,
+    modules: Sequence[GenesisModule] = (),
 ) -> Genesis | None:
     """Returns the genesis of a world with all signatures that there are, None while a key or an identity is missing.
 
@@ -220,7 +225,7 @@ def make_genesis(
     signers = [held[key.key_id] for name in topology.governance_keys if (key := keys[name]).key_id in held]
     if len(signers) >= built.directory.governance_threshold or len(signers) == len(topology.governance_keys):
         return sign_genesis(built, signers)
-    copies = read_copies(home)
+    copies = read_stored_drafts(home)
     for copy in copies:
         # People may be signing it already; then it has a time. All else has to be what is wished for now.
         if isinstance(copy.document, Genesis):
@@ -233,18 +238,18 @@ def make_genesis(
     return cast("Genesis", draft.document)
 
 
-def draft_of_genesis(home: Home, topology: Topology, genesis: Genesis) -> Draft:
+def draft_of_genesis(home: Backend, topology: Topology, genesis: Genesis) -> Draft:
     """Returns a genesis as people get it to sign."""
     return Draft(document=genesis, names=governance_names(home, topology)[0])
 
 
-def with_signatures(home: Home, topology: Topology, draft: Draft) -> Draft:
+def merge_stored_signatures(home: Backend, topology: Topology, draft: Draft) -> Draft:
     """Returns a document as people get it to sign, with the signatures that have come."""
     draft = replace(draft, names=governance_names(home, topology)[0])
-    return functools.reduce(Draft.merged, read_copies(home), draft)
+    return functools.reduce(Draft.merged, read_stored_drafts(home), draft)
 
 
-def governance_names(home: Home, topology: Topology) -> tuple[dict[str, str], set[str]]:
+def governance_names(home: Backend, topology: Topology) -> tuple[dict[str, str], set[str]]:
     """Returns the MembershipKey of each governance key by key id, and the ids of those whose private half is not here.
 
     A key that is lost is not among them: nothing is known of it any more.
@@ -254,7 +259,7 @@ def governance_names(home: Home, topology: Topology) -> tuple[dict[str, str], se
     return names, names.keys() - {signer.key_id for name in rings for signer in home.signers(name).values()}
 
 
-def read_copies(home: Home) -> list[Draft]:
+def read_stored_drafts(home: Backend) -> list[Draft]:
     """Returns what lies where documents wait for signatures, without files that are something else."""
     found = []
     for name, data in sorted(home.unsigned().items()):

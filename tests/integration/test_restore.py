@@ -15,7 +15,7 @@ import yaml
 from agentworld.world import World
 from agentworld_client.keys import generate, save
 from agentworld_client.util.clock import unix_ms
-from agentworld_control.restore.handoff import Restored
+from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.manifests.fields import as_manifest
@@ -108,12 +108,12 @@ async def check_program(bucket: str, folder: Path, monkeypatch: pytest.MonkeyPat
     assert future.agent("agent-0").act("agent.move", to=[1, 2]).height == 1
 
 
-async def for_a_cluster(*words: str) -> Restored:
+async def for_a_cluster(*words: str) -> RestoreHandoff:
     """Returns what the operator is given, with which a cluster goes on."""
     printed = await run_cli(*words, "--manifests")
     assert printed.returncode == 0, printed.stderr
     (secret,) = [item for item in json.loads(printed.stdout) if item["metadata"]["name"] == "aurora-restored"]
-    return Restored.read(data_of(secret))
+    return RestoreHandoff.read(data_of(secret))
 
 
 async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], report: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_control.restore.key_backup import Kept
+from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -24,13 +24,13 @@ _KEYS, _GENESIS, _REVOCATIONS, _HEIGHT = "keys.json", "genesis.cbor", "revocatio
 _PAST, _RENEWAL = "from.json", "renewal.cbor"
 
 
-def restored_secret(world: str) -> str:
+def handoff_secret_name(world: str) -> str:
     """Returns the name of the Secret."""
     return f"{world}-restored"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Restored:
+class RestoreHandoff:
     """What the nodes of a world do not find in its bucket; ``height`` is that of the last block there.
 
     ``past`` is the bucket that has the blocks, where that is not the World's own. ``renewal`` is the directory of new
@@ -38,7 +38,7 @@ class Restored:
     """
 
     genesis: Genesis
-    kept: Kept
+    kept: KeyBackup
     revocations: Revocations
     height: int
     past: RestoreSpec | None = None
@@ -59,17 +59,17 @@ class Restored:
         return {
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": {"name": restored_secret(world), "labels": {WORLD_LABEL: world}},
+            "metadata": {"name": handoff_secret_name(world), "labels": {WORLD_LABEL: world}},
             "data": {name: base64.b64encode(data).decode() for name, data in entries.items()},
         }
 
     @staticmethod
-    def read(entries: Mapping[str, bytes]) -> Restored:
+    def read(entries: Mapping[str, bytes]) -> RestoreHandoff:
         """Returns what the entries of such a Secret say, or raises a typed error."""
         try:
-            return Restored(
+            return RestoreHandoff(
                 genesis=decode(Genesis, entries[_GENESIS]),
-                kept=Kept.decode(entries[_KEYS]),
+                kept=KeyBackup.decode(entries[_KEYS]),
                 revocations=decode(Revocations, entries[_REVOCATIONS]),
                 height=int(entries[_HEIGHT]),
                 past=read(RestoreSpec, json.loads(entries[_PAST])) if _PAST in entries else None,

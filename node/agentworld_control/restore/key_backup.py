@@ -26,13 +26,13 @@ FORMAT = 1
 
 
 @dataclass(frozen=True)
-class KeptKey:
+class BackedUpKey:
     """The generations of a MembershipKey, and those private halves that there are."""
 
     ring: KeyRing
     signers: Mapping[int, Ed25519Signer]
 
-    def with_signer(self, entry: KeyEntry, asked: int, signer: Ed25519Signer) -> KeptKey:
+    def with_signer(self, entry: KeyEntry, asked: int, signer: Ed25519Signer) -> BackedUpKey:
         """Returns the key with one more private half."""
         others = [item for item in self.ring.generations if item.generation != entry.generation]
         ring = dataclasses.replace(
@@ -40,22 +40,22 @@ class KeptKey:
             generations=tuple(sorted((*others, entry), key=lambda item: item.generation)),
             asked={**self.ring.asked, entry.generation: asked},
         )
-        return KeptKey(ring, {**self.signers, entry.generation: signer})
+        return BackedUpKey(ring, {**self.signers, entry.generation: signer})
 
-    def signing_with(self, trusted: Collection[str]) -> KeptKey:
+    def signing_with(self, trusted: Collection[str]) -> BackedUpKey:
         """Returns the key with one active that is trusted, if there is one."""
         usable = [signer.key_id for _, signer in sorted(self.signers.items()) if signer.key_id in trusted]
         if self.ring.active_key_id in usable or not usable:
             return self
-        return KeptKey(dataclasses.replace(self.ring, active_key_id=usable[-1]), self.signers)
+        return BackedUpKey(dataclasses.replace(self.ring, active_key_id=usable[-1]), self.signers)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Kept:
+class KeyBackup:
     """What a world cannot be made again without, besides its blocks; ``identities`` are by id of the validator."""
 
     manifests: Sequence[Mapping[str, Any]]
-    keys: Mapping[str, KeptKey]
+    keys: Mapping[str, BackedUpKey]
     identities: Mapping[str, Ed25519Signer]
 
     @property
@@ -99,14 +99,14 @@ class Kept:
             "identities": {name: _text(signer) for name, signer in self.identities.items()},
         }
 
-    def completed(self, others: Sequence[Kept], directory: Directory) -> Kept:
+    def completed(self, others: Sequence[KeyBackup], directory: Directory) -> KeyBackup:
         """Returns the same with the keys and identities that a directory trusts, from whichever copy has them.
 
         The newest copy may have been made after a key was lost, and an older block needs the keys of then.
         """
         trusted, keys = trusted_key_ids(directory), dict(self.keys)
         for name, other in [(name, key) for copy in others for name, key in copy.keys.items()]:
-            known = keys.get(name, KeptKey(KeyRing(), {}))
+            known = keys.get(name, BackedUpKey(KeyRing(), {}))
             for entry in other.ring.generations:
                 signer = other.signers.get(entry.generation)
                 if entry.key_id in trusted and signer is not None and entry.generation not in known.signers:
@@ -119,13 +119,13 @@ class Kept:
         return dataclasses.replace(self, keys=active, identities={**self.identities, **lost})
 
     @staticmethod
-    def decode(data: bytes) -> Kept:
+    def decode(data: bytes) -> KeyBackup:
         """Returns what a document says; a typed error for one of a newer version, and for anything else."""
         try:
             document = json.loads(data)
             if document["format"] != FORMAT:
                 raise NewerFormat("the copy of the keys", document["format"], known=FORMAT, field="keys")
-            return Kept(
+            return KeyBackup(
                 manifests=tuple(document["manifests"]),
                 keys={name: _key(item) for name, item in document["keys"].items()},
                 identities={name: Ed25519Signer.from_pem(pem.encode()) for name, pem in document["identities"].items()},
@@ -142,7 +142,7 @@ def _text(signer: Ed25519Signer | None) -> str | None:
     return None if signer is None else signer.pem().decode()
 
 
-def _key(item: Mapping[str, Any]) -> KeptKey:
+def _key(item: Mapping[str, Any]) -> BackedUpKey:
     rows = item["generations"]
     ring = KeyRing(
         generations=tuple(key_entry(bytes.fromhex(row["publicKey"]), row["generation"]) for row in rows),
@@ -150,10 +150,10 @@ def _key(item: Mapping[str, Any]) -> KeptKey:
         active_key_id=item["activeKeyId"],
     )
     private = {row["generation"]: row["privateKey"] for row in rows if row["privateKey"]}
-    return KeptKey(ring, {number: Ed25519Signer.from_pem(pem.encode()) for number, pem in private.items()})
+    return BackedUpKey(ring, {number: Ed25519Signer.from_pem(pem.encode()) for number, pem in private.items()})
 
 
-def as_applied(stored: Mapping[str, Any]) -> dict[str, Any]:
+def strip_to_manifest(stored: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a manifest as a person would apply it again, from an object as Kubernetes has it."""
     metadata = {name: stored["metadata"][name] for name in ("name", "labels") if stored["metadata"].get(name)}
     return {"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata, "spec": stored["spec"]}
@@ -165,7 +165,7 @@ _REMEDY = "name the file that `age-keygen` wrote for one of spec.backup.recipien
 
 
 def seal(
-    kept: Kept,
+    kept: KeyBackup,
     recipients: Sequence[str],
     *,
     before: SealedKeys,
@@ -193,10 +193,10 @@ def seal(
 
 
 @dataclass(frozen=True, kw_only=True)
-class OpenedCopy:
+class DecryptedBackup:
     """What a copy holds, and who says so: anybody may encrypt one for a public key and put it into the bucket."""
 
-    kept: Kept
+    kept: KeyBackup
     made_ms: int = 0
     genesis_hash: str = ""
     signed: bytes = b""
@@ -212,12 +212,12 @@ class OpenedCopy:
         return self.genesis_hash == genesis_hash and len(valid) >= directory.governance_threshold
 
 
-def unseal(sealed: bytes, identities: str) -> Kept:
+def unseal(sealed: bytes, identities: str) -> KeyBackup:
     """Returns what a copy holds, whoever has made it; ``identities`` is the text of a file of ``age-keygen``."""
-    return open_copy(sealed, identities).kept
+    return decrypt_backup(sealed, identities).kept
 
 
-def open_copy(sealed: bytes, identities: str) -> OpenedCopy:
+def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
     """Returns a copy with its signatures; ``identities`` is the text of a file that ``age-keygen`` has written."""
     age = _age()
     lines = [line.strip() for line in identities.splitlines()]
@@ -229,9 +229,9 @@ def open_copy(sealed: bytes, identities: str) -> OpenedCopy:
         content = age.decrypt(sealed, keys)
     except age.DecryptError:
         raise InvalidField("does not open the keys of this world", field="--identity", remedy=_REMEDY) from None
-    kept, document = Kept.decode(content), json.loads(content)
+    kept, document = KeyBackup.decode(content), json.loads(content)
     try:
-        return OpenedCopy(
+        return DecryptedBackup(
             kept=kept,
             made_ms=int(document["madeMs"]),
             genesis_hash=str(document["genesisHash"]),
@@ -239,7 +239,7 @@ def open_copy(sealed: bytes, identities: str) -> OpenedCopy:
             signed=_signed_bytes(document),
         )
     except (ValueError, LookupError, TypeError, AttributeError):  # of an earlier release, which signed none
-        return OpenedCopy(kept=kept)
+        return DecryptedBackup(kept=kept)
 
 
 def _signed_bytes(document: Mapping[str, Any]) -> bytes:

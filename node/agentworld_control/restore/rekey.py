@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.keys import generate
-from agentworld_control.restore.key_backup import Kept, KeptKey
-from agentworld_control.restore.restore_point import Copy, check_voters, last_directory
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
+from agentworld_control.restore.restore_point import RestorePoint, check_voters, last_directory
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import (
     DirectoryChanges,
@@ -30,33 +30,33 @@ from agentworld_core.planning.genesis import member_of
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
-_NONE = KeptKey(KeyRing(), {})
+_NONE = BackedUpKey(KeyRing(), {})
 
 
-async def keys_to_go_on(
+async def prepare_restore_keys(
     source: BucketSource,
-    copy: Copy,
+    copy: RestorePoint,
     topology: Topology,
     *,
     new_keys: bool,
     now_ms: int,
     others: Sequence[Ed25519Signer] = (),
-) -> tuple[Kept, Draft | None]:
+) -> tuple[KeyBackup, Draft | None]:
     """Returns the keys with which a restored world goes on; ``others`` are keys that people have besides.
 
     Where too few validators have theirs, and ``new_keys`` allows it, they get others, and the directory that names
     these comes with them. Raises InvalidField where nothing could ever be decided.
     """
     kept = (_of_party(copy, topology.party) if topology.party else copy).keys(topology)
-    kept = kept or Kept(manifests=(), keys={}, identities={})
+    kept = kept or KeyBackup(manifests=(), keys={}, identities={})
     held = kept.key_ids.union(signer.key_id for signer in others)
     if new_keys and not topology.party and missing_voters(copy.directory, held):
-        return renew_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
+        return rekey_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
     check_voters(copy.directory, held, topology.party)
     return kept, None
 
 
-def _of_party(copy: Copy, party: str) -> Copy:
+def _of_party(copy: RestorePoint, party: str) -> RestorePoint:
     """Returns a copy whose directory names the keys of one party alone."""
     key_id = governance_keys(copy.directory).get(party)
     own = dataclasses.replace(
@@ -67,9 +67,9 @@ def _of_party(copy: Copy, party: str) -> Copy:
     return dataclasses.replace(copy, directory=own)
 
 
-def renew_validators(
-    kept: Kept, topology: Topology, last: Directory, *, now_ms: int, others: Sequence[Ed25519Signer] = ()
-) -> tuple[Kept, Draft]:
+def rekey_validators(
+    kept: KeyBackup, topology: Topology, last: Directory, *, now_ms: int, others: Sequence[Ed25519Signer] = ()
+) -> tuple[KeyBackup, Draft]:
     """Returns what is kept with a new key for each validator, and the directory that names them alone.
 
     ``last`` is the latest directory of the world. The governance keys that are kept, or among ``others``, have signed;
@@ -82,7 +82,7 @@ def renew_validators(
             if entry.public_key.hex() == public_key and not keys.get(name, _NONE).ring.generations:
                 asked = {entry.generation: entry.generation}
                 ring = KeyRing(generations=(entry,), asked=asked, active_key_id=entry.key_id)
-                keys[name] = KeptKey(ring, {})  # its private half is kept elsewhere
+                keys[name] = BackedUpKey(ring, {})  # its private half is kept elsewhere
     for node in topology.members:
         before, known = keys.get(node.key, _NONE), find_member(last, node.node_id)
         used = [entry.generation for entry in (*before.ring.generations, *(known.keys if known else ()))]

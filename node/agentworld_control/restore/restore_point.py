@@ -11,9 +11,9 @@ from typing import Any
 
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.text import listing
-from agentworld_control.restore.key_backup import Kept, OpenedCopy, open_copy
+from agentworld_control.restore.key_backup import DecryptedBackup, KeyBackup, decrypt_backup
 from agentworld_control.restore.key_backup import unseal as unseal  # noqa: PLC0414 - programs import it from here
-from agentworld_control.restore.unsigned_backup import keys_named
+from agentworld_control.restore.unsigned_backup import select_listed_keys
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.ledger.validate import check_alone
@@ -26,7 +26,7 @@ from agentworld_core.planning.topology import Topology
 
 
 @dataclass(frozen=True, kw_only=True)
-class Copy:
+class RestorePoint:
     """What a bucket has of a world up to its last ``height``; ``is_past`` says that there are later blocks.
 
     ``directory`` is the one in force. ``kept`` are the keys and manifests of the newest copy that governance has
@@ -37,23 +37,23 @@ class Copy:
     height: int
     is_past: bool
     directory: Directory
-    kept: Kept | None
-    opened: tuple[Kept, ...] = ()
+    kept: KeyBackup | None
+    opened: tuple[KeyBackup, ...] = ()
     revocations: tuple[Revocation, ...] = ()
     ignored: tuple[str, ...] = ()
 
-    def keys(self, topology: Topology) -> Kept | None:
+    def keys(self, topology: Topology) -> KeyBackup | None:
         """Returns the keys and manifests with which a world of this plan goes on, None where nobody opens any.
 
         The newest copy may have been made after a key was lost, and an older block needs the keys of then.
         """
         if not self.opened:
             return self.kept
-        named = keys_named(self.opened, self.directory, topology)
+        named = select_listed_keys(self.opened, self.directory, topology)
         return named if self.kept is None else self.kept.completed([named], self.directory)
 
 
-async def find_copy(source: BucketSource, *, height: int | None, identity: str | None) -> Copy:
+async def find_restore_point(source: BucketSource, *, height: int | None, identity: str | None) -> RestorePoint:
     """Returns the copy up to a height, or the newest block; ``identity`` opens the keys.
 
     Whoever writes to the bucket is not believed: what counts follows from the genesis by signatures. Raises a typed
@@ -77,11 +77,11 @@ async def find_copy(source: BucketSource, *, height: int | None, identity: str |
     # Keys and revocations may be newer than an older block: those of later directories follow from it too.
     later = directories[epoch - 1 :]
     revocations, unproven = await _revocations(source, later)
-    kept, opened = None, tuple[Kept, ...]()
+    kept, opened = None, tuple[KeyBackup, ...]()
     if identity is not None:
         kept, opened = await _keys(source, identity, later, revoked=[item.key_id for item in revocations])
         ignored += () if kept else (_UNSIGNED,)
-    return Copy(
+    return RestorePoint(
         height=last.block.height,
         is_past=last.block.height < tip.height,
         directory=directories[epoch - 1],
@@ -137,16 +137,16 @@ def _proves(directory: Directory, statement: Revocation) -> bool:
 
 async def _keys(
     source: BucketSource, identity: str, directories: Sequence[Directory], *, revoked: Collection[str]
-) -> tuple[Kept | None, tuple[Kept, ...]]:
+) -> tuple[KeyBackup | None, tuple[KeyBackup, ...]]:
     """Returns the newest copy of the keys that governance has signed, and all copies that somebody may open."""
     copies = await source.sealed_keys()
     if not copies:
         remedy = "name the folder `keys` of a copy of the world with --keys"
         raise NotFound("the bucket has no keys of this world", field="--identity", remedy=remedy)
-    opened, problem = list[OpenedCopy](), None
+    opened, problem = list[DecryptedBackup](), None
     for data in copies:
         try:
-            opened.append(open_copy(data, identity))
+            opened.append(decrypt_backup(data, identity))
         except InvalidField as error:  # of a time when other people were named, or of somebody who is none of them
             problem = problem or error
     if problem is not None and not opened:
@@ -160,7 +160,7 @@ async def _keys(
     return newest.kept if newest else None, tuple(copy.kept for copy in opened)
 
 
-async def last_directory(source: BucketSource, copy: Copy) -> Directory:
+async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
     """Returns the latest directory that a block of a copy has carried; it may not be in force yet."""
     for directory in (await source.directories())[copy.directory.epoch : copy.directory.epoch + 1]:
         for carrier in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
@@ -189,7 +189,7 @@ def check_voters(directory: Directory, key_ids: Collection[str], party: str = ""
         )
 
 
-def identity_secrets(resources: Iterable[Resource], kept: Kept) -> list[dict[str, Any]]:
+def identity_secrets(resources: Iterable[Resource], kept: KeyBackup) -> list[dict[str, Any]]:
     """Returns the Secrets that Validators name for their network identities, as people had made them."""
     entries: dict[str, dict[str, str]] = {}
     for validator in (item for item in resources if isinstance(item, Validator)):

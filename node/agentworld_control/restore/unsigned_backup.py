@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_control.restore.key_backup import Kept, KeptKey
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.manifests.resources import API_VERSION
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory, KeyEntry
@@ -20,7 +20,7 @@ from agentworld_core.planning.topology import EFFECTIVE_ROLES, Topology
 from agentworld_core.signing import Ed25519Signer
 
 
-def keys_named(copies: Sequence[Kept], directory: Directory, topology: Topology) -> Kept:
+def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topology: Topology) -> KeyBackup:
     """Returns the keys of a directory under the names that they have here, with the private halves that copies hold.
 
     A private key proves itself, as the directory has its id. Whose it is no copy may say: a validator that writes to
@@ -33,21 +33,21 @@ def keys_named(copies: Sequence[Kept], directory: Directory, topology: Topology)
     entries |= {names.get(member.member_id, member.member_id): member.keys for member in directory.members}
     asked = {key.name: key.spec.generation for key in topology.keys}
     keys = {name: _with_halves(found, signers, asked=asked.get(name, 1)) for name, found in entries.items()}
-    named = Kept(manifests=members_lacking(copies, directory, topology), keys=keys, identities={})
+    named = KeyBackup(manifests=build_missing_manifests(copies, directory, topology), keys=keys, identities={})
     return named.completed([dataclasses.replace(copy, keys={}) for copy in copies], directory)
 
 
-def _with_halves(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> KeptKey:
+def _with_halves(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> BackedUpKey:
     ordered = tuple(sorted(entries, key=lambda entry: entry.generation))
     ring = KeyRing(
         generations=ordered,
         asked={entry.generation: asked for entry in ordered},
         active_key_id=ordered[-1].key_id if ordered else "",
     )
-    return KeptKey(ring, {item.generation: signers[item.key_id] for item in ordered if item.key_id in signers})
+    return BackedUpKey(ring, {item.generation: signers[item.key_id] for item in ordered if item.key_id in signers})
 
 
-def _governance(copies: Sequence[Kept], directory: Directory, topology: Topology) -> dict[str, KeyEntry]:
+def _governance(copies: Sequence[KeyBackup], directory: Directory, topology: Topology) -> dict[str, KeyEntry]:
     """Returns the governance keys of a directory, which does not say whose they are, by name of the MembershipKey.
 
     A manifest may give the public key. Otherwise a copy may say it, as all of them count the same.
@@ -63,12 +63,12 @@ def _governance(copies: Sequence[Kept], directory: Directory, topology: Topology
     return found | dict(zip((name for name in topology.governance_keys if name not in found), rest, strict=False))
 
 
-def _named_in(copies: Sequence[Kept], entry: KeyEntry) -> str:
+def _named_in(copies: Sequence[KeyBackup], entry: KeyEntry) -> str:
     rings = ((name, key.ring) for copy in copies for name, key in copy.keys.items())
     return next((name for name, ring in rings if ring.by_id(entry.key_id) is not None), "")
 
 
-def world_named(copies: Sequence[Kept], directory: Directory) -> dict[str, Any]:
+def build_world_manifest(copies: Sequence[KeyBackup], directory: Directory) -> dict[str, Any]:
     """Returns the manifest of a World of which only the directory is known: all else is as by default."""
     names = [_named_in(copies, entry) for entry in directory.governance]
     if "" in names or len(set(names)) < len(names):
@@ -78,7 +78,9 @@ def world_named(copies: Sequence[Kept], directory: Directory) -> dict[str, Any]:
     return _manifest("World", directory.world_id, validators=validators, consensus=consensus, governance=governance)
 
 
-def members_lacking(copies: Sequence[Kept], directory: Directory, topology: Topology) -> list[dict[str, Any]]:
+def build_missing_manifests(
+    copies: Sequence[KeyBackup], directory: Directory, topology: Topology
+) -> list[dict[str, Any]]:
     """Returns manifests for the members and governance keys of a directory that no manifest of a person declares.
 
     A member that is named like a replica is not wanted any more where the World asks for fewer.

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.util.extras import libp2p_notice
-from agentworld_control.membership import time_of_manifest
+from agentworld_control.membership import parse_manifest_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import fields_of, set_fields
@@ -133,7 +133,7 @@ def _check_times(item: Given) -> list[Complaint]:
     complaints = []
     for index, entry in enumerate(item.resource.spec.revoked):
         try:
-            time_of_manifest(entry.at, field=f"spec.revoked[{index}].at")
+            parse_manifest_time(entry.at, field=f"spec.revoked[{index}].at")
         except InvalidField as error:
             complaints.append(Complaint(item.source, str(item), error))
     return complaints

@@ -18,11 +18,16 @@ from agentworld_client.startup import round_progress
 from agentworld_client.status import NodeStatus, height_to_have, reached_height
 from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_control import conditions as reasons
-from agentworld_control.backend import Signed
-from agentworld_control.health import Situation
-from agentworld_control.membership import MembershipPass, Observation, drive_membership
-from agentworld_control.restore.key_backup import as_applied, seal
-from agentworld_control.signature_collector import draft_of_genesis, governance_signers, make_genesis, with_signatures
+from agentworld_control.backend import SignedDocuments
+from agentworld_control.health import ObservedWorld
+from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.restore.key_backup import seal, strip_to_manifest
+from agentworld_control.signature_collector import (
+    create_genesis,
+    draft_of_genesis,
+    governance_signers,
+    merge_stored_signatures,
+)
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.ids import peer_id_of
@@ -47,7 +52,7 @@ NOTE_AGAIN_MS = 60_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Pass(Situation):
+class Pass(ObservedWorld):
     """What one pass knows at its end: besides the situation, the files and processes of the world."""
 
     folder: Path
@@ -83,7 +88,7 @@ class WorldDriver:
         self._home = home
         self._fleet = fleet
         self._poller = poller
-        self._membership = MembershipPass()
+        self._membership = MembershipResult()
         self._genesis_hash = ""
         self._reached_last = home.reached()
         self._noted_ms = 0
@@ -102,7 +107,7 @@ class WorldDriver:
             topology, topology.nodes, self._home.last_directory() or (genesis.directory if genesis else None)
         )
         if genesis is None:
-            genesis = make_genesis(home, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
+            genesis = create_genesis(home, topology, self._peer_ids(topology), now_ms=unix_ms(), modules=modules)
             if genesis is None:
                 raise InvalidField("has no key for each member yet", field=str(self._home.folder))
             draft = draft_of_genesis(home, topology, genesis)
@@ -112,7 +117,7 @@ class WorldDriver:
             self._home.save_genesis(genesis)
         renewal = self._home.renewal()
         if renewal is not None:
-            renewal = with_signatures(home, topology, renewal)
+            renewal = merge_stored_signatures(home, topology, renewal)
             if renewal.lacks():
                 self._home.save_unsigned({renewal.file_name: renewal.encode()}, before=home.unsigned())
                 return renewal
@@ -128,7 +133,7 @@ class WorldDriver:
         seen, spec = self._look(topology), topology.world.spec
         home = MachineHome(self._home, self._poller, topology)
         acting = not spec.paused and not spec.hibernated
-        self._membership = await drive_membership(home, seen, acting=acting, before=self._membership)
+        self._membership = await reconcile_membership(home, seen, acting=acting, before=self._membership)
         answers = seen.statuses.values()
         compared = max(answers, key=lambda status: status.reconciliation.compared_ms, default=None)
         gateways = [seen.statuses.get(node.name) for node in topology.followers("gateway")]
@@ -192,7 +197,7 @@ class WorldDriver:
     def _keep_keys(self, topology: Topology) -> None:
         """Gives nodes the keys of the world for its bucket, signed by governance; made again only after a change."""
         before, home = self._home.sealed_keys(), self._home
-        kept = home.kept([as_applied(manifest) for manifest in self.declared.manifests()], topology)
+        kept = home.kept([strip_to_manifest(manifest) for manifest in self.declared.manifests()], topology)
         try:
             sealed = seal(
                 kept,
@@ -301,7 +306,7 @@ class MachineHome:
         """Deletes private keys."""
         self._folder.destroy_keys(key, key_ids)
 
-    async def store(self, signed: Signed) -> None:
+    async def store(self, signed: SignedDocuments) -> None:
         """Stores the signed documents."""
         self._folder.save_signed(signed)
 

@@ -15,12 +15,18 @@ from typing import Any
 from agentworld_client.audit.verifier import VerificationReport
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.clock import timestamp, unix_ms
-from agentworld_control.backend import Signed
-from agentworld_control.restore.handoff import Restored
-from agentworld_control.restore.key_backup import Kept
-from agentworld_control.restore.rekey import keys_to_go_on, renew_validators
-from agentworld_control.restore.restore_point import Copy, check_voters, find_copy, identity_secrets, last_directory
-from agentworld_control.restore.unsigned_backup import members_lacking, world_named
+from agentworld_control.backend import SignedDocuments
+from agentworld_control.restore.handoff import RestoreHandoff
+from agentworld_control.restore.key_backup import KeyBackup
+from agentworld_control.restore.rekey import prepare_restore_keys, rekey_validators
+from agentworld_control.restore.restore_point import (
+    RestorePoint,
+    check_voters,
+    find_restore_point,
+    identity_secrets,
+    last_directory,
+)
+from agentworld_control.restore.unsigned_backup import build_missing_manifests, build_world_manifest
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import World
@@ -45,7 +51,7 @@ _REPLAYED = "replayed"
 class Plan:
     """What is to be restored: the copy, and the manifests with which the world goes on."""
 
-    copy: Copy
+    copy: RestorePoint
     reading: Reading
 
     @property
@@ -65,7 +71,7 @@ async def plan(
 
     ``identity`` opens the keys. Raises a typed error that says what is missing.
     """
-    copy = await find_copy(source, height=height, identity=identity)
+    copy = await find_restore_point(source, height=height, identity=identity)
     given = {_identity(document) for _, document in documents}
     kept = copy.kept.manifests if copy.kept else _named_manifests(copy, documents)
     own = [("the bucket", document) for document in kept if _identity(document) not in given]
@@ -76,15 +82,15 @@ async def plan(
     return Plan(copy=copy, reading=_going_on(reading, copy))
 
 
-def _named_manifests(copy: Copy, documents: Sequence[tuple[str, object]]) -> Sequence[Mapping[str, Any]]:
+def _named_manifests(copy: RestorePoint, documents: Sequence[tuple[str, object]]) -> Sequence[Mapping[str, Any]]:
     """Returns manifests for what the directory names and a person has not given, where governance signed no copy."""
     if not copy.opened:
         return ()
     given, own = parse_documents(documents).given, []
     if not any(isinstance(item.resource, World) for item in given):
-        own = [world_named(copy.opened, copy.directory)]
+        own = [build_world_manifest(copy.opened, copy.directory)]
         given = parse_documents([("the bucket", own[0]), *documents]).given
-    return [*own, *members_lacking(copy.opened, copy.directory, DesiredState(given).topology())]
+    return [*own, *build_missing_manifests(copy.opened, copy.directory, DesiredState(given).topology())]
 
 
 def _identity(document: object) -> tuple[object, object]:
@@ -98,7 +104,7 @@ def _without_wish(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return {**manifest, "spec": spec}
 
 
-def _going_on(reading: Reading, copy: Copy) -> Reading:
+def _going_on(reading: Reading, copy: RestorePoint) -> Reading:
     """Returns the manifests of a world that goes on behind its copy, and leaves later blocks in the bucket alone."""
 
     def changed(manifest: Mapping[str, Any]) -> dict[str, Any]:
@@ -145,13 +151,13 @@ async def restore_world(
         if not new_keys or topology.party:
             check_voters(found.copy.directory, held, topology.party)
         home.save_genesis(await source.genesis())
-        home.save_signed(Signed(revocations={item.key_id: item for item in found.copy.revocations}))
+        home.save_signed(SignedDocuments(revocations={item.key_id: item for item in found.copy.revocations}))
         home.save_reached(found.copy.height)
         home.keep_secrets(secrets, found.world.spec.secrets)
         home.save_manifests([_without_wish(item.manifest) for item in found.reading.given])
         if missing_voters(found.copy.directory, held):
             newest = await last_directory(source, found.copy)
-            kept, renewal = renew_validators(home.kept((), topology), topology, newest, now_ms=unix_ms())
+            kept, renewal = rekey_validators(home.kept((), topology), topology, newest, now_ms=unix_ms())
             home.take_up(kept)
             home.save_renewal(renewal)
         # The others take the blocks from this one.
@@ -169,7 +175,7 @@ async def restore_world(
         )
 
 
-def _kept_in(keys: Path, topology: Topology) -> Kept:
+def _kept_in(keys: Path, topology: Topology) -> KeyBackup:
     """Returns the keys in a folder that a person has kept, which stays as it is."""
     with typed_errors("reading the keys", keys), tempfile.TemporaryDirectory() as folder:
         shutil.copytree(keys, Path(folder) / "keys")
@@ -196,11 +202,11 @@ async def manifests_of(
     topology = DesiredState(found.reading.given).topology()
     if copy.kept is None and keys is not None:
         copy = dataclasses.replace(copy, kept=_kept_in(keys, topology))
-    kept, renewal = await keys_to_go_on(source, copy, topology, new_keys=new_keys, now_ms=unix_ms())
+    kept, renewal = await prepare_restore_keys(source, copy, topology, new_keys=new_keys, now_ms=unix_ms())
     genesis = await source.genesis()
     await verify_resumably(source, up_to=copy.height, trusted_genesis=trusted_genesis, progress=progress)
     revocations = Revocations(genesis.world_id, copy.revocations)
-    restored = Restored(
+    restored = RestoreHandoff(
         genesis=genesis, kept=kept, revocations=revocations, height=copy.height, past=past, renewal=renewal
     )
     # The World comes last: it would begin anew without the Secret.

@@ -9,9 +9,9 @@ from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
 from agentworld_client.util.clock import moment_text
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import TRUE, dated, true
+from agentworld_control.conditions import TRUE, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
-from agentworld_control.health import judge, one_of_each
+from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.membership.rotation import Done, Rotation, Wait, is_at_rest
@@ -86,7 +86,7 @@ def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldStat
 def with_findings(base: WorldState, seen: Pass) -> WorldState:
     """Returns a state with what is wrong with the world or under way, as conditions and in words."""
     before = {row["type"]: row for row in base.conditions}
-    found = judge(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in seen.faults])
+    found = evaluate_health(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in seen.faults])
     deadlines = check_deadlines(seen, found, base.waits)
     found += deadlines.overdue
     faults = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
@@ -95,7 +95,7 @@ def with_findings(base: WorldState, seen: Pass) -> WorldState:
         told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they name the same validators again
     return dataclasses.replace(
         base,
-        conditions=tuple(dated(one_of_each(found), before, now_ms=seen.now_ms)),
+        conditions=tuple(serialize_conditions(merge_findings(found), before, now_ms=seen.now_ms)),
         waits=deadlines.waits,
         problems=tuple(f"{item.reason}: {item.message}" for item in faults),
         notes=tuple(dict.fromkeys(f"{item.reason}: {item.message}" for item in found if item.reason not in told)),

@@ -22,8 +22,8 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import SystemRefused, explained
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import dated, true
-from agentworld_control.health import about_manifests, mark_unobserved, no_such_key
+from agentworld_control.conditions import serialize_conditions, true
+from agentworld_control.health import check_manifests, describe_unknown_keys, mark_unobserved
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World
@@ -282,7 +282,7 @@ class Supervisor:
         genesis = self._home.genesis()
         lines = [line for item in given for line in unsupported_fields(item.resource)]
         if any(isinstance(item.resource, World) for item in given):
-            lines += [f"{item.reason}: {item.message}" for item in about_manifests(declared.topology(), genesis)]
+            lines += [f"{item.reason}: {item.message}" for item in check_manifests(declared.topology(), genesis)]
             lines += self._warn_of_addresses(declared.topology())
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
             lines += [f"module {item['path']}: {item['message']}" for item in doubtful_kinds(modules)]
@@ -293,7 +293,7 @@ class Supervisor:
         if keys and self._directory is not None:
             made = [item.key_id for key in declared.topology().keys for item in self._home.ring(key.name).generations]
             unknown = plan_revocations(keys, self._directory, self._home.signed().revocations, made=made).unknown
-            lines += [f"{reasons.UNKNOWN_KEY}: {no_such_key(unknown)}"] if unknown else []
+            lines += [f"{reasons.UNKNOWN_KEY}: {describe_unknown_keys(unknown)}"] if unknown else []
         return tuple(lines)
 
     def _warn_of_addresses(self, topology: Topology) -> list[str]:
@@ -363,7 +363,7 @@ class Supervisor:
             if problems != self.state.problems:
                 log.exception("this pass failed")
             before = {row["type"]: row for row in self.state.conditions}
-            changed = dated([fault, *mark_unobserved(before, fault.reason)], before, now_ms=unix_ms())
+            changed = serialize_conditions([fault, *mark_unobserved(before, fault.reason)], before, now_ms=unix_ms())
             conditions = tuple((before | {row["type"]: row for row in changed}).values())
             self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
             return False

@@ -49,8 +49,8 @@ from typing import Any, TypeVar, cast
 from agentworld_client import keys as key_files
 from agentworld_client.util.files import write_whole
 from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
-from agentworld_control.backend import Signed, needs_new_key
-from agentworld_control.restore.key_backup import Kept, KeptKey
+from agentworld_control.backend import SignedDocuments, key_reuse_error
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.ids import peer_id_of
@@ -183,16 +183,16 @@ class WorldFolder:
             )
         self._write(self.genesis_file, encode(genesis))
 
-    def signed(self) -> Signed:
+    def signed(self) -> SignedDocuments:
         """Returns the revocations that were signed or learned of here, and the directory that may wait for a block."""
         paths = sorted((self.folder / "revocations").glob("*.cbor"))
         found = [self._read(path, lambda data: decode(Revocation, data)) for path in paths]
-        return Signed(
+        return SignedDocuments(
             revocations={statement.key_id: statement for statement in found if statement is not None},
             directory=self._read(self.folder / "next-directory.cbor", lambda data: decode(Directory, data)),
         )
 
-    def save_signed(self, signed: Signed) -> None:
+    def save_signed(self, signed: SignedDocuments) -> None:
         """Stores the documents before any node receives them; the first revocation of a key stays."""
         for statement in signed.revocations.values():
             path = self.folder / "revocations" / f"{statement.key_id}.cbor"
@@ -301,7 +301,7 @@ class WorldFolder:
         """Notes a generation whose private half is kept elsewhere; InvalidField for the key of another generation."""
         noted, known = self._notes(key), self.ring(key).by_id(key_id_of(bytes.fromhex(public_key)))
         if known is not None and known.generation != generation:
-            raise needs_new_key(key, known.key_id, generation)
+            raise key_reuse_error(key, known.key_id, generation)
         changes = {"asked": {str(generation): asked}, "ended": {str(generation): public_key}}
         self._write_json(
             self.folder / "keys" / key / "ring.json",
@@ -319,15 +319,15 @@ class WorldFolder:
                     found = True
         return found
 
-    def kept(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> Kept:
+    def kept(self, manifests: Sequence[Mapping[str, Any]], topology: Topology) -> KeyBackup:
         """Returns what the world cannot be made again without, besides its blocks."""
-        return Kept(
+        return KeyBackup(
             manifests=manifests,
-            keys={key.name: KeptKey(self.ring(key.name), self.signers(key.name)) for key in topology.keys},
+            keys={key.name: BackedUpKey(self.ring(key.name), self.signers(key.name)) for key in topology.keys},
             identities={node.node_id: self.identity(node.node_id) for node in topology.staying},
         )
 
-    def take_up(self, kept: Kept) -> None:
+    def take_up(self, kept: KeyBackup) -> None:
         """Stores the keys and identities of a world that is restored here."""
         for name, key in kept.keys.items():
             for number, signer in key.signers.items():

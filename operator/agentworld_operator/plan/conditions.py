@@ -9,16 +9,20 @@ from typing import Any
 from agentworld_client.status import NO_KEYS
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import TRUE, Condition, Stored, false, true
+from agentworld_control.conditions import TRUE, Condition, StoredConditions, false, true
 from agentworld_control.deadlines import check_deadlines
-from agentworld_control.health import judge, one_of_each
+from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.planning.topology import follower_spec
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources import objects
 
 
 def world_conditions(
-    facts: WorldFacts, stored: Stored, *, replay: Sequence[Mapping[str, Any]], waits: Sequence[Mapping[str, Any]]
+    facts: WorldFacts,
+    stored: StoredConditions,
+    *,
+    replay: Sequence[Mapping[str, Any]],
+    waits: Sequence[Mapping[str, Any]],
 ) -> tuple[list[Condition], list[dict[str, str]]]:
     """Return all conditions of a World and its new ``status.waits``.
 
@@ -28,9 +32,9 @@ def world_conditions(
     facts = dataclasses.replace(facts, dead_letters=late)
     rolling = [*_rolling(facts)]
     moving = [item for item in rolling if item.status == TRUE]
-    found = [*judge(facts, stored, found=[*_in_cluster(facts), *moving]), *rolling]
+    found = [*evaluate_health(facts, stored, found=[*_in_cluster(facts), *moving]), *rolling]
     deadlines = check_deadlines(facts, found, waits, other_waits=_waits_for_cluster(facts, found))
-    return one_of_each([*found, *deadlines.overdue]), list(deadlines.waits)
+    return merge_findings([*found, *deadlines.overdue]), list(deadlines.waits)
 
 
 def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Condition]:

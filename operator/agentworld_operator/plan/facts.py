@@ -8,7 +8,7 @@ from typing import Any
 
 from agentworld_client.status import CONTINUE_AT, Head, NodeStatus, StorageSummary, have_all, reached_height
 from agentworld_control import conditions as reasons
-from agentworld_control.health import Situation
+from agentworld_control.health import ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import as_manifest
@@ -32,7 +32,7 @@ WORLD_WAITS = "the World waits, and its conditions say for what; whatever runs i
 
 
 @dataclass(frozen=True, kw_only=True)
-class WorldFacts(Situation):
+class WorldFacts(ObservedWorld):
     """What one reconcile knows at its end: besides the situation, pods and Leases."""
 
     pods: Mapping[str, PodFacts] = dataclasses.field(default_factory=dict)

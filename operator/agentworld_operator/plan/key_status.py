@@ -10,7 +10,7 @@ from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, unknown
 from agentworld_control.deadlines import keep_deadline
-from agentworld_control.health import STALLED_MS, no_such_key
+from agentworld_control.health import STALLED_MS, describe_unknown_keys
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
@@ -228,7 +228,7 @@ def _revocations(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[st
     if pending := list(dict.fromkeys(name for key_id in known for name in facts.unconfirmed(key_id))):
         return false(kind, reasons.NODES_PENDING, f"not confirmed by {listing(pending)}")
     if unknown_ids:
-        return false(kind, reasons.UNKNOWN_KEY, f"{no_such_key(unknown_ids)}. You may remove these entries")
+        return false(kind, reasons.UNKNOWN_KEY, f"{describe_unknown_keys(unknown_ids)}. You may remove these entries")
     if known and not facts.listeners:
         return unknown(kind, reasons.SUSPENDED, "all nodes are stopped, so none can confirm the revocations")
     return true(kind)

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.keys import generate
-from agentworld_control.backend import Signed, needs_new_key
+from agentworld_control.backend import SignedDocuments, key_reuse_error
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.ids import peer_id_of
@@ -138,7 +138,7 @@ class KubernetesHome:
             signer = bytes.fromhex(key.spec.public_key)
             known = self.held[key.name].by_id(key_id_of(signer))
             if known is not None and known.entry.generation != generation:
-                raise needs_new_key(key.name, known.entry.key_id, generation)
+                raise key_reuse_error(key.name, known.entry.key_id, generation)
         elif key.spec.secret_ref is not None:
             signer = await self._given(key.spec.secret_ref, f"MembershipKey {key.name} spec.secretRef")
             if self.held[key.name].by_id(signer.key_id):
@@ -220,7 +220,7 @@ class KubernetesHome:
 
     # Signed documents, and the nodes that receive them
 
-    def signed(self) -> Signed:
+    def signed(self) -> SignedDocuments:
         """Returns the documents of the ConfigMap; a damaged entry counts as lost."""
         config = self._applier.our("ConfigMap", objects.membership_config(self._world.name))
         directory, revocations = None, {}
@@ -233,9 +233,9 @@ class KubernetesHome:
                     revocations[statement.key_id] = statement
             except AgentWorldError as error:
                 log.warning("ConfigMap entry %s of %s is not what we stored: %s", name, self._world.name, error)
-        return Signed(revocations=revocations, directory=directory)
+        return SignedDocuments(revocations=revocations, directory=directory)
 
-    async def store(self, signed: Signed) -> None:
+    async def store(self, signed: SignedDocuments) -> None:
         """Writes the ConfigMap, once there is anything to write."""
         documents = {f"{_REVOCATION}{key_id}.cbor": encode(item) for key_id, item in sorted(signed.revocations.items())}
         if signed.directory is not None:

@@ -10,9 +10,9 @@ from contextlib import AbstractContextManager
 
 from agentworld_client.bucket.object_store import ObjectStore, opened
 from agentworld_client.bucket.source import BucketSource, find_genesis
-from agentworld_control.restore.handoff import Restored
-from agentworld_control.restore.rekey import keys_to_go_on
-from agentworld_control.restore.restore_point import Copy, find_copy
+from agentworld_control.restore.handoff import RestoreHandoff
+from agentworld_control.restore.rekey import prepare_restore_keys
+from agentworld_control.restore.restore_point import RestorePoint, find_restore_point
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.manifests.delivery_spec import SecretEntry
@@ -51,7 +51,7 @@ _IN_MANIFEST = {
 """What a command calls an option is a field here, sometimes with another way out."""
 
 
-async def read_copy(kube: KubernetesApi, topology: Topology, *, now_ms: int) -> Restored:
+async def read_copy(kube: KubernetesApi, topology: Topology, *, now_ms: int) -> RestoreHandoff:
     """Returns what the bucket has of a World.
 
     Raises a typed error that names the field which is wrong, and the way out.
@@ -84,7 +84,7 @@ class _Search:
     def world(self) -> World:
         return self.topology.world
 
-    async def run(self, own_keys: Mapping[str, Ed25519Signer]) -> Restored:
+    async def run(self, own_keys: Mapping[str, Ed25519Signer]) -> RestoreHandoff:
         wanted, own = self.world.spec.restore or RestoreSpec(), self.world.spec.storage.object_store
         identity = None
         if wanted.identity_ref is not None:
@@ -96,7 +96,7 @@ class _Search:
         with self._open(place, _OWN if place == own else _FROM) as store:
             genesis_hash = await find_genesis(store, wanted.genesis_hash or None)
             source = BucketSource(store, genesis_hash)
-            copy = await find_copy(source, height=wanted.height, identity=identity)
+            copy = await find_restore_point(source, height=wanted.height, identity=identity)
             if place == own and not copy.is_past:
                 return await self._restored(source, copy, own_keys)
         # The own bucket, where new blocks go, may have some already.
@@ -112,18 +112,22 @@ class _Search:
         # The world was restored once before, and is lost again.
         with self._open(own or place, _OWN) as store:
             source = BucketSource(store, genesis_hash)
-            return await self._restored(source, await find_copy(source, height=None, identity=identity), own_keys)
+            return await self._restored(
+                source, await find_restore_point(source, height=None, identity=identity), own_keys
+            )
 
-    async def _restored(self, source: BucketSource, copy: Copy, own_keys: Mapping[str, Ed25519Signer]) -> Restored:
+    async def _restored(
+        self, source: BucketSource, copy: RestorePoint, own_keys: Mapping[str, Ed25519Signer]
+    ) -> RestoreHandoff:
         wanted, others = self.world.spec.restore or RestoreSpec(), [*own_keys.values()]
-        kept, renewal = await keys_to_go_on(
+        kept, renewal = await prepare_restore_keys(
             source, copy, self.topology, new_keys=wanted.new_keys, now_ms=self.now_ms, others=others
         )
         genesis = await source.genesis()
         revocations = Revocations(genesis.world_id, copy.revocations)
         for says in copy.ignored:
             log.warning("%s/%s: %s", self.world.metadata.namespace, self.world.name, says)
-        return Restored(genesis=genesis, kept=kept, revocations=revocations, height=copy.height, renewal=renewal)
+        return RestoreHandoff(genesis=genesis, kept=kept, revocations=revocations, height=copy.height, renewal=renewal)
 
     def _open(self, place: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
         return opened(place, self.secrets.__getitem__, self.world.spec.world_id, field=field)

@@ -11,7 +11,7 @@ import aiohttp
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
-from agentworld_control.membership import MembershipPass
+from agentworld_control.membership import MembershipResult
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World
@@ -112,7 +112,7 @@ class Context:
     settled: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
     reported: StatusCache = dataclasses.field(default_factory=StatusCache)
     pace: Pace = dataclasses.field(default_factory=Pace)
-    membership: dict[str, MembershipPass] = dataclasses.field(default_factory=dict)
+    membership: dict[str, MembershipResult] = dataclasses.field(default_factory=dict)
     """The last result of the membership driver for each world, by the hash of its genesis."""
     evidence: dict[str, Equivocation | None] = dataclasses.field(default_factory=dict)
     """Proofs that were checked, by their content ids; None for what proves nothing."""

@@ -11,7 +11,7 @@ import dataclasses
 import logging
 from collections.abc import Mapping
 
-from agentworld_control.signature_collector import draft_of_genesis, make_genesis, with_signatures
+from agentworld_control.signature_collector import create_genesis, draft_of_genesis, merge_stored_signatures
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -102,7 +102,7 @@ async def _renew(here: Pass) -> Draft | None:
     found = files.read_renewal(here.applier.our("ConfigMap", objects.renewal_config(here.world.name)))
     if found is None or not found[1].lacks():
         return None
-    draft = with_signatures(here.home, here.topology, found[1])
+    draft = merge_stored_signatures(here.home, here.topology, found[1])
     if draft.lacks():
         await here.home.save_unsigned({draft.file_name: draft.encode()})
         return draft
@@ -132,7 +132,7 @@ async def _make(here: Pass) -> GenesisResult:
         return GenesisResult(modules=found.problems)
     topology = _with_supported_version(here.topology, here.context.settings.image.reference)
     try:
-        made = make_genesis(home, topology, home.peer_ids, now_ms=here.now_ms, modules=found.modules)
+        made = create_genesis(home, topology, home.peer_ids, now_ms=here.now_ms, modules=found.modules)
     except InvalidField as error:  # of a state that is not for this world
         return GenesisResult(modules=(error,))
     if made is None:

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from agentworld_control.restore.key_backup import Kept, KeptKey, as_applied, seal
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup, seal, strip_to_manifest
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings, SealedKeys
@@ -26,9 +26,9 @@ def sealed_keys(here: Pass, *, genesis_hash: str) -> SealedKeys:
     if not recipients:
         return SealedKeys()
     given = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
-    kept = Kept(
-        manifests=[as_applied(item) for item in given if label(item, IMPLIED_LABEL) != "true"],
-        keys={key.name: KeptKey(home.ring(key.name), home.signers(key.name)) for key in topology.keys},
+    kept = KeyBackup(
+        manifests=[strip_to_manifest(item) for item in given if label(item, IMPLIED_LABEL) != "true"],
+        keys={key.name: BackedUpKey(home.ring(key.name), home.signers(key.name)) for key in topology.keys},
         # One that cannot be read is in an older copy, and the status of the World names it.
         identities={
             node.node_id: home.identities[node.name] for node in topology.staying if node.name in home.identities

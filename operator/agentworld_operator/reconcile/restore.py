@@ -8,7 +8,7 @@ import logging
 
 from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.restore.handoff import Restored, restored_secret
+from agentworld_control.restore.handoff import RestoreHandoff, handoff_secret_name
 from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 async def take_restored(here: Pass) -> Succession:
     """Lets a World begin with a copy, if it asks for one or has been brought one; its nodes take the blocks."""
     world, kube = here.world, here.context.kube
-    given = here.applier.live("Secret", restored_secret(world.name))
+    given = here.applier.live("Secret", handoff_secret_name(world.name))
     if given is not None:
         return await _take_up(here, given)
     if here.has_begun or world.spec.restore is None or world.spec.paused:
@@ -65,7 +65,7 @@ async def _take_up(here: Pass, given: Object) -> Succession:
     """Takes up what `agentworld restore` has brought; the Secret is deleted then, as keys must not stay in it."""
     world, begun = here.world, here.has_begun
     try:
-        found = Restored.read(data_of(given))
+        found = RestoreHandoff.read(data_of(given))
     except AgentWorldError as error:
         return Succession() if begun else _refused(world.name, str(error))
     if begun:
@@ -91,7 +91,7 @@ async def _take_up(here: Pass, given: Object) -> Succession:
     return result
 
 
-async def _begin(here: Pass, found: Restored) -> Succession:
+async def _begin(here: Pass, found: RestoreHandoff) -> Succession:
     """Makes the keys and the genesis of a restored world.
 
     The genesis comes last, so that an operator which is killed goes on here.
@@ -118,11 +118,11 @@ async def _begin(here: Pass, found: Restored) -> Succession:
 
 
 def _refused(world: str, why: str) -> Succession:
-    says = f"Secret {restored_secret(world)} cannot be used: {why}"
+    says = f"Secret {handoff_secret_name(world)} cannot be used: {why}"
     return Succession(obstacle=(reasons.FORMER_WORLD, says))
 
 
-async def _make_members(here: Pass, found: Restored) -> list[str]:
+async def _make_members(here: Pass, found: RestoreHandoff) -> list[str]:
     """Makes the Validators and MembershipKeys that people had made, and have not applied again; returns them.
 
     The Secrets that Validators name for their identities come before them.
@@ -140,7 +140,7 @@ async def _make_members(here: Pass, found: Restored) -> list[str]:
     return made
 
 
-async def _make_keys(here: Pass, found: Restored) -> list[str]:
+async def _make_keys(here: Pass, found: RestoreHandoff) -> list[str]:
     """Makes the Secrets with keys and identities, and the ConfigMap of what governance has signed.
 
     Returns the Secrets that have other keys already.

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 
 from agentworld_client.status import STOPPING, height_to_have
 from agentworld_control import conditions as reasons
-from agentworld_control.membership import MembershipPass, Observation, drive_membership
-from agentworld_control.party import card_of
+from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.party import build_card
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.dataclass import dataclass
@@ -192,14 +192,14 @@ def _card(here: Pass) -> str:
     """Returns the card of a party, empty while a key, an identity or an address is to come."""
     if not here.topology.party or without_address(here.topology):
         return ""
-    card = card_of(here.home, here.topology, here.home.identities)
+    card = build_card(here.home, here.topology, here.home.identities)
     return "" if card is None else card.text()
 
 
 async def _make_first_keys(here: Pass, *, acting: bool) -> dict[str, InvalidField]:
     """Makes a first key and an identity for everybody, unless we may not act.
 
-    In a world that has begun, what nodes know decides about both (``drive_membership``, ``_renew_identities``).
+    In a world that has begun, what nodes know decides about both (``reconcile_membership``, ``_renew_identities``).
     Returns what is wrong with keys and identities, by resource.
     """
     home, is_new = here.home, not here.has_begun
@@ -246,7 +246,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
             for key_id in (key.get("status") or {}).get("unknownKeyIds") or ()
         ],
     )
-    membership = await drive_membership(home, seen, acting=acting, before=before)
+    membership = await reconcile_membership(home, seen, acting=acting, before=before)
     if membership.directory is not None:
         context.membership[genesis_hash] = membership
     # The greatest height that the world is known to have had, or the one that a person is content with.
@@ -270,7 +270,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
     )
 
 
-def _identities(here: Pass, before: MembershipPass | None) -> dict[str, set[str]]:
+def _identities(here: Pass, before: MembershipResult | None) -> dict[str, set[str]]:
     """Returns the peer ids under which each member may speak: that of its Secret, and those that directories name.
 
     Right after our own start no directory is known yet, and nobody is kept from showing it.

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.util.clock import parse_time
-from agentworld_control.conditions import Condition, dated
+from agentworld_control.conditions import Condition, serialize_conditions
 from agentworld_core.manifests.fields import fitted
 
 
@@ -24,7 +24,10 @@ def conditions_of(obj: Mapping[str, Any]) -> dict[str, Mapping[str, Any]]:
 def observed(obj: Mapping[str, Any], wanted: Iterable[Condition], *, now_ms: int) -> dict[str, Any]:
     """Returns what every status begins with: the generation that it speaks of, and the conditions."""
     generation = int(obj["metadata"].get("generation") or 0)
-    rows = [{**row, "observedGeneration": generation} for row in dated(wanted, conditions_of(obj), now_ms=now_ms)]
+    rows = [
+        {**row, "observedGeneration": generation}
+        for row in serialize_conditions(wanted, conditions_of(obj), now_ms=now_ms)
+    ]
     return {"observedGeneration": generation, "conditions": rows}
 
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 from agentworld_client import keys as key_files
 from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import unix_ms
-from agentworld_control.membership import MembershipPass, Observation, drive_membership
-from agentworld_control.party import card_of
+from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.party import build_card
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound
@@ -115,7 +115,7 @@ class Party(Store):
         super().__init__(None)
         self.world, self.name, self.validators = world, name, validators
         self.rng = world.rng(f"home/{name}")
-        self.seen = MembershipPass()
+        self.seen = MembershipResult()
         self.files: dict[str, bytes] = {}
         self.wanted = {key: {"generation": 1, "revoked": []} for key in (*validators, f"{name}-governance")}
         self._listed: dict[str, bytes] = {}
@@ -123,7 +123,7 @@ class Party(Store):
         self.apply()
         for key in self.wanted:
             self._make(key, 1, asked=1)
-        self.card = card_of(self, self.topology, {node: identity(node) for node in validators})
+        self.card = build_card(self, self.topology, {node: identity(node) for node in validators})
 
     def apply(self) -> None:
         """Takes up the manifests as they are wanted now."""
@@ -146,7 +146,7 @@ class Party(Store):
             except Killed:
                 self.world.note(self.name, "home", "is killed")
                 self.world.reach("home killed")
-                self.seen, self.killed_at = MembershipPass(), 0
+                self.seen, self.killed_at = MembershipResult(), 0
             await asyncio.sleep(self.rng.uniform(0.5, 1.5))
 
     async def _once(self) -> None:
@@ -159,7 +159,7 @@ class Party(Store):
             peer_ids={node: peer_id(node) for node in self.validators},
             now_ms=unix_ms() + self.world.machines[self.validators[0]].skew_ms,
         )
-        self.seen = await drive_membership(self, seen, acting=True, before=self.seen)
+        self.seen = await reconcile_membership(self, seen, acting=True, before=self.seen)
 
     def _make(self, key: str, generation: int, *, asked: int) -> None:
         if key not in self.wanted:

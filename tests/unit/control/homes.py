@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_client.status import IN_SYNC, LAGGING, Epoch, NodeStatus
-from agentworld_control.backend import Signed
-from agentworld_control.membership import MembershipPass, Observation, drive_membership
-from agentworld_control.signature_collector import make_genesis
+from agentworld_control.backend import SignedDocuments
+from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.signature_collector import create_genesis
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member, key_entry
@@ -31,7 +31,7 @@ class Home(abc.ABC):
         self.chain = Chain()
         self.away, self.behind = self.chain.silent, self.chain.behind
         self.now_ms = 1_700_000_000_000
-        self.seen = MembershipPass()
+        self.seen = MembershipResult()
         """What the last pass has found."""
 
     @abc.abstractmethod
@@ -130,10 +130,10 @@ class Store:
             if made.key_id in key_ids:
                 self.write(None, "private", key, number)
 
-    def signed(self) -> Signed:
-        return self.entries.get(("signed",), Signed())
+    def signed(self) -> SignedDocuments:
+        return self.entries.get(("signed",), SignedDocuments())
 
-    async def store(self, signed: Signed) -> None:
+    async def store(self, signed: SignedDocuments) -> None:
         self.write(signed, "signed")
 
     def unsigned(self) -> Mapping[str, bytes]:
@@ -159,7 +159,7 @@ class InMemory(Home):
         self.declared = declared(*manifests, current=self.declared)
 
     def restart(self) -> None:
-        self.seen = MembershipPass()
+        self.seen = MembershipResult()
 
     async def once(self) -> None:
         self.now_ms += 1_000
@@ -170,14 +170,14 @@ class InMemory(Home):
             if not self.store.ring(key.name).generations:
                 await self.store.make_key(key, key.spec.generation)
         if self.genesis is None:
-            self.genesis = make_genesis(self.store, topology, peer_ids, now_ms=self.now_ms)
+            self.genesis = create_genesis(self.store, topology, peer_ids, now_ms=self.now_ms)
             self.directories.append(self.genesis.directory)
         statuses = {name: self._status(name) for name in running if name not in self.away}
         seen = Observation(
             topology=topology, genesis=self.genesis, statuses=statuses, peer_ids=peer_ids, now_ms=self.now_ms
         )
         acting = not topology.world.spec.paused
-        self.seen = await drive_membership(self.store, seen, acting=acting, before=self.seen)
+        self.seen = await reconcile_membership(self.store, seen, acting=acting, before=self.seen)
         self.chain.advance()
 
     def _status(self, node: str) -> NodeStatus:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from agentworld_client.status import MemberSeen
-from agentworld_control.party import card_of
+from agentworld_control.party import build_card
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
@@ -99,7 +99,9 @@ class Party(OneMachine):
 
     def card(self) -> Card:
         topology = self.declared.topology()
-        return card_of(self.home, topology, {node.name: self.home.identity(node.node_id) for node in topology.members})
+        return build_card(
+            self.home, topology, {node.name: self.home.identity(node.node_id) for node in topology.members}
+        )
 
     @property
     def signer(self) -> Any:

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from agentworld_client.status import IN_SYNC, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
-from agentworld_control.conditions import Condition, dated, true
-from agentworld_control.health import STALLED_MS, Situation, judge, one_of_each
-from agentworld_control.membership import MembershipPass, Refusal
+from agentworld_control.conditions import Condition, serialize_conditions, true
+from agentworld_control.health import STALLED_MS, ObservedWorld, evaluate_health, merge_findings
+from agentworld_control.membership import MembershipResult, Refusal
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import DirectoryChanges
@@ -40,19 +40,19 @@ STUCK = ProgressVerdict(state="NoWriter", message="no validator holds the writer
 
 def situation(
     *, silent: Collection[str] = (), membership: Mapping[str, Any] = {}, spec: Mapping[str, Any] = {}, **known: Any
-) -> Situation:
+) -> ObservedWorld:
     """Four validators of which one may fail, all well but for what is given; ``said`` is what nodes say otherwise."""
     healthy = {"sync_state": IN_SYNC, "voting": True, "directory": Epoch(epoch=1), "progress": IDLE}
     said, validators = known.pop("said", {}), known.pop("validators", ())
     answers = {name: NodeStatus(**{"node_id": name, **healthy, **said.get(name, {})}) for name in NAMES}
     found = {"directory": None if len(silent) == len(NAMES) else CURRENT, "plan": PLAN, **membership}
-    return Situation(
+    return ObservedWorld(
         topology=plan_world(world(**{"validators": {"replicas": 4}, **spec}), validators, []),
         genesis=None,
         statuses={name: status for name, status in answers.items() if name not in silent},
         peer_ids={},
         now_ms=NOW_MS,
-        **{"genesis_hash": "ab" * 32, "serves_clients": True, "membership": MembershipPass(**found), **known},
+        **{"genesis_hash": "ab" * 32, "serves_clients": True, "membership": MembershipResult(**found), **known},
     )
 
 
@@ -154,13 +154,15 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str]] = {
 }
 
 
-def told(now: Situation, before: Any = None, **found: Any) -> dict[str, Condition]:
+def told(now: ObservedWorld, before: Any = None, **found: Any) -> dict[str, Condition]:
     """The conditions of a world that was well before, unless ``before`` says something else."""
-    return {item.type: item for item in one_of_each(judge(now, WELL if before is None else before, **found))}
+    return {
+        item.type: item for item in merge_findings(evaluate_health(now, WELL if before is None else before, **found))
+    }
 
 
 def written(conditions: Mapping[str, Condition], *, now_ms: int = NOW_MS) -> dict[str, dict[str, Any]]:
-    return {row["type"]: row for row in dated(conditions.values(), {}, now_ms=now_ms)}
+    return {row["type"]: row for row in serialize_conditions(conditions.values(), {}, now_ms=now_ms)}
 
 
 WELL = written(told(situation(), {}))

@@ -15,8 +15,8 @@ import pytest
 from typer.testing import CliRunner
 
 from agentworld_client.status import IN_SYNC, MemberSeen, NodeStatus, in_step
-from agentworld_control.backend import Signed
-from agentworld_control.party import invitation_to
+from agentworld_control.backend import SignedDocuments
+from agentworld_control.party import build_invitation
 from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, find_member, key_entry, next_directory, with_keys
@@ -134,7 +134,7 @@ async def test_no_party_reaches_a_quorum_or_the_threshold(world: Shared, tmp_pat
 async def test_no_private_key_leaves_its_home(world: Shared) -> None:
     world["ada"].edit(key_of("ada", generation=2), governance_of("ada", generation=2))
     seeds = {one.seed for one in (*world["ada"].home.all_signers(), world["ada"].home.identity("ada-0"))}
-    texts = {CARD: world["ada"].card().text(), INVITATION: invitation_to(world.chain.current, world.pinned).text()}
+    texts = {CARD: world["ada"].card().text(), INVITATION: build_invitation(world.chain.current, world.pinned).text()}
     words = [text.removeprefix(prefix).upper() for prefix, text in texts.items()]
     sent = [base64.b32decode(word + "=" * (-len(word) % 8)) for word in words]
     for _ in range(12):
@@ -225,7 +225,7 @@ async def test_a_revocation_is_signed_again_when_a_key_that_signed_it_goes_befor
     for name in AT_FIRST:
         world.chain.revoked.setdefault(name, {})[first] = statement
     # The home of ada alone has heard of it in time, and can still check it.
-    world["ada"].home.save_signed(Signed(revocations={first: statement}))
+    world["ada"].home.save_signed(SignedDocuments(revocations={first: statement}))
     world["ada"].edit(key_of("ada", generation=2, **AT_ONCE))
     await world.rounds()
     assert world.members["ada-0"] == [2], "it proposes nothing that the others cannot check"

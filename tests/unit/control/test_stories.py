@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from agentworld_client.errors import GatewayError
-from agentworld_control.backend import Signed
+from agentworld_control.backend import SignedDocuments
 from agentworld_core.errors import StateMismatch
 from agentworld_core.membership.directory import (
     DirectoryChanges,
@@ -125,7 +125,7 @@ async def test_two_keys_of_one_person_in_force_become_one_with_the_next_epoch(ho
     home.directories.append(
         functools.reduce(add_signature, made.values(), next_directory(first, both, now_ms=home.now_ms))
     )
-    home.store.entries["signed",] = Signed()
+    home.store.entries["signed",] = SignedDocuments()
     home.chain.waiting = home.chain.announced = None
     await home.settle()
     assert governing(home) == [[1], [1, 2], [2]]

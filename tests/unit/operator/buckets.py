@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from obstore.store import MemoryStore
 
-from agentworld_control.restore.key_backup import Kept, seal
+from agentworld_control.restore.key_backup import KeyBackup, seal
 from agentworld_core.codec import encode
 from agentworld_core.consensus.certificates import certificate_of
 from agentworld_core.hashing import content_id
@@ -66,7 +66,7 @@ class Buckets:
         return genesis_hash
 
     def add_copy(
-        self, genesis_hash: str, kept: Kept, *signers: Ed25519Signer, now_ms: int = 10**14, place: str = "old"
+        self, genesis_hash: str, kept: KeyBackup, *signers: Ed25519Signer, now_ms: int = 10**14, place: str = "old"
     ) -> str:
         """Puts another copy of the keys there, as anybody can who knows a person's public key; returns its name."""
         made = seal(
@@ -110,7 +110,7 @@ def a_block(
     return block, certificate_of(sign(vote, held[keys[vote.validator_id]]) for vote in votes), batch
 
 
-async def lost_world(**spec: Any) -> tuple[Harness, Harness, Kept, Genesis]:
+async def lost_world(**spec: Any) -> tuple[Harness, Harness, KeyBackup, Genesis]:
     """A world whose cluster is gone, and an empty cluster with the Secrets of a person."""
     before = await running(4, backup=BACKUP, **spec)
     genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))

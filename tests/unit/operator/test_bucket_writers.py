@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
-from agentworld_control.restore.key_backup import Kept, KeptKey
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import key_entry
@@ -44,16 +44,16 @@ def buckets(monkeypatch: pytest.MonkeyPatch) -> Buckets:
     return Buckets(monkeypatch)
 
 
-def with_key(kept: Kept, name: str, signer: Ed25519Signer, *, generation: int) -> Kept:
+def with_key(kept: KeyBackup, name: str, signer: Ed25519Signer, *, generation: int) -> KeyBackup:
     """A copy in which a MembershipKey has one more generation, which signs."""
     key = kept.keys[name].with_signer(key_entry(signer.public_key, generation), generation, signer)
     return dataclasses.replace(kept, keys={**kept.keys, name: key.signing_with([signer.key_id])})
 
 
-def without_private_keys(kept: Kept) -> Kept:
+def without_private_keys(kept: KeyBackup) -> KeyBackup:
     """What somebody may know who opens no copy: names, and what the directory says."""
     return dataclasses.replace(
-        kept, keys={name: KeptKey(key.ring, {}) for name, key in kept.keys.items()}, identities={}
+        kept, keys={name: BackedUpKey(key.ring, {}) for name, key in kept.keys.items()}, identities={}
     )
 
 

@@ -8,7 +8,7 @@ import json
 import pyrage
 import pytest
 
-from agentworld_control.restore.key_backup import Kept, unseal
+from agentworld_control.restore.key_backup import KeyBackup, unseal
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import START_MS, Harness, running
@@ -22,7 +22,7 @@ def sealed(harness: Harness) -> dict[str, str]:
     return dict(settings.get("sealed", {}))
 
 
-def opened(harness: Harness) -> Kept:
+def opened(harness: Harness) -> KeyBackup:
     return unseal(base64.b64decode(sealed(harness)["data"]), str(PERSON))
 
 

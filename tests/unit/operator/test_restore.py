@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from agentworld_control.restore.handoff import Restored
+from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_core.manifests.fields import read
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
 from agentworld_core.messages import Revocations
@@ -19,13 +19,13 @@ STORE = {"objectStore": {"bucket": "worlds", "endpoint": "http://minio:9000", "s
 BACKUP = {"recipients": [str(PERSON.to_public())]}
 
 
-async def restored(*, height: int = 411) -> tuple[Harness, Restored]:
+async def restored(*, height: int = 411) -> tuple[Harness, RestoreHandoff]:
     """An empty cluster with what the bucket of a world gives, whose cluster is gone."""
     before = await running(4, backup=BACKUP)
     before.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
     await before.settle()
     genesis = read_genesis(before.kube.read("ConfigMap", "aurora-genesis"))
-    found = Restored(genesis=genesis, kept=opened(before), revocations=Revocations("aurora", ()), height=height)
+    found = RestoreHandoff(genesis=genesis, kept=opened(before), revocations=Revocations("aurora", ()), height=height)
     after = Harness()
     after.nodes.document, after.nodes.chain, after.nodes.height = genesis, before.nodes.chain, height
     secret = found.manifest("aurora")
@@ -128,7 +128,7 @@ async def test_nobody_judges_or_signs_by_the_genesis_before_the_blocks_are_there
     harness = Harness()
     harness.nodes.document, harness.nodes.chain, harness.nodes.height = genesis, chain[:1], 0
     harness.nodes.slow_sync = [*(f"aurora-{number}" for number in range(4)), "aurora-gateway-0"]
-    found = Restored(genesis=genesis, kept=opened(before), revocations=Revocations("aurora", ()), height=411)
+    found = RestoreHandoff(genesis=genesis, kept=opened(before), revocations=Revocations("aurora", ()), height=411)
     secret = found.manifest("aurora")
     harness.kube.put({**secret, "metadata": {**secret["metadata"], "namespace": "default"}})
     harness.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_client.status import AlertsState, LastAlert, NodeStatus
-from agentworld_control.membership import MembershipPass
+from agentworld_control.membership import MembershipResult
 from agentworld_core.codec import encode
 from agentworld_core.messages import Equivocation, Proposal, Revocation
 from agentworld_core.planning.topology import plan_world
@@ -33,7 +33,7 @@ def test_the_newest_rows_stay_and_the_counts_are_of_all() -> None:
     facts = WorldFacts(
         topology=plan_world(world(), (), ()),
         now_ms=1,
-        membership=MembershipPass(statements={item.key_id: item for item in map(revocation, range(1100))}),
+        membership=MembershipResult(statements={item.key_id: item for item in map(revocation, range(1100))}),
         statuses={"aurora-0": NodeStatus(alerts=AlertsState(accepted=600, delivered=600, last=tuple(last)))},
         genesis=None,
         peer_ids={},

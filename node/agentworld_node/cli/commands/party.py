@@ -19,7 +19,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.files import write_whole
 from agentworld_client.util.os_errors import system_refused
-from agentworld_control.party import card_of, invitation_to
+from agentworld_control.party import build_card, build_invitation
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, TooLarge
@@ -83,7 +83,7 @@ class Party:
     def card(self) -> Card:
         """Returns its card; InvalidField when a key is gone."""
         identities = {node.name: self.home.identity(node.node_id) for node in self.topology.members}
-        card = card_of(self.home, self.topology, identities)
+        card = build_card(self.home, self.topology, identities)
         if card is None:
             raise InvalidField("lacks a key", field=str(self.home.folder), remedy="`agentworld status` says which")
         return card
@@ -157,7 +157,7 @@ def found(
             draft = copy if same_document(copy, make(cast("Genesis", copy.document).created_at_ms)) else draft
         genesis = cast("Genesis", draft.document)
         _is_founder(party, draft)
-        invitation = invitation_to(genesis.directory, genesis_hash(bare(genesis)))
+        invitation = build_invitation(genesis.directory, genesis_hash(bare(genesis)))
         _say(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:
@@ -176,7 +176,7 @@ async def invite(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     if not is_shared(directory):
         remedy = "`agentworld share` lets others look and play; `agentworld found` makes a world that they run with you"
         raise InvalidField("belongs to one home", field="world", value=directory.world_id, remedy=remedy)
-    invitation = invitation_to(directory, status["genesis_hash"])
+    invitation = build_invitation(directory, status["genesis_hash"])
     spec = {"worldId": invitation.world_id, "join": {"genesisHash": invitation.genesis_hash, "peers": invitation.peers}}
 
     def for_people() -> None:

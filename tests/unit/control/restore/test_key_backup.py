@@ -11,7 +11,7 @@ from typing import Any
 import pyrage
 import pytest
 
-from agentworld_control.restore.key_backup import Kept, KeptKey, as_applied, seal, unseal
+from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup, seal, strip_to_manifest, unseal
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import key_entry
@@ -26,7 +26,7 @@ RECIPIENTS = (str(PERSON.to_public()),)
 
 
 @pytest.fixture
-def kept() -> Kept:
+def kept() -> KeyBackup:
     """A key in its second generation; of the first one only the public half is left."""
     ring = KeyRing(
         generations=(key_entry(OLD.public_key, 1), key_entry(NEW.public_key, 2)),
@@ -34,14 +34,14 @@ def kept() -> Kept:
         active_key_id=NEW.key_id,
     )
     world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}, "spec": {}}
-    return Kept(
+    return KeyBackup(
         manifests=(world,),
-        keys={"aurora-0": KeptKey(ring, {2: NEW})},
+        keys={"aurora-0": BackedUpKey(ring, {2: NEW})},
         identities={"aurora-0": IDENTITY},
     )
 
 
-def test_whoever_is_named_opens_what_was_kept(kept: Kept) -> None:
+def test_whoever_is_named_opens_what_was_kept(kept: KeyBackup) -> None:
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert sealed.name.startswith("000000000000005-")
     found = unseal(base64.b64decode(sealed.data), f"# created: 2026\n{PERSON}\n")
@@ -55,7 +55,7 @@ def test_whoever_is_named_opens_what_was_kept(kept: Kept) -> None:
         unseal(base64.b64decode(sealed.data), "age1nothing")
 
 
-def test_it_is_encrypted_again_only_after_a_change(kept: Kept) -> None:
+def test_it_is_encrypted_again_only_after_a_change(kept: KeyBackup) -> None:
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert seal(kept, RECIPIENTS, before=sealed, now_ms=9) is sealed
     rotated = dataclasses.replace(kept, identities={})
@@ -64,12 +64,12 @@ def test_it_is_encrypted_again_only_after_a_change(kept: Kept) -> None:
     assert seal(kept, (), before=sealed, now_ms=9) == SealedKeys()
 
 
-def test_a_newer_copy_is_named(kept: Kept) -> None:
+def test_a_newer_copy_is_named(kept: KeyBackup) -> None:
     with pytest.raises(NewerFormat):
-        Kept.decode(kept.encode().replace(b'"format": 1', b'"format": 2'))
+        KeyBackup.decode(kept.encode().replace(b'"format": 1', b'"format": 2'))
 
 
-def test_without_the_library_it_says_what_to_install(kept: Kept, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_library_it_says_what_to_install(kept: KeyBackup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
     with pytest.raises(NotAvailable, match=r"is not installed; .*pip install pyrage"):
         seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
@@ -83,7 +83,7 @@ def test_an_object_of_a_cluster_becomes_a_manifest() -> None:
         "spec": {"paused": False},
         "status": {"phase": "Running"},
     }
-    assert as_applied(stored) == {
+    assert strip_to_manifest(stored) == {
         "apiVersion": "agentworld.dev/v1alpha1",
         "kind": "World",
         "metadata": {"name": "aurora"},
@@ -91,7 +91,7 @@ def test_an_object_of_a_cluster_becomes_a_manifest() -> None:
     }
 
 
-def test_keys_that_were_lost_come_from_an_older_copy(kept: Kept) -> None:
+def test_keys_that_were_lost_come_from_an_older_copy(kept: KeyBackup) -> None:
     member = Member(
         member_id="aurora-0",
         peer_id=peer_id_of(IDENTITY.public_key),
@@ -100,7 +100,7 @@ def test_keys_that_were_lost_come_from_an_older_copy(kept: Kept) -> None:
         roles=(),
     )
     directory: Any = SimpleNamespace(governance=(), members=(member,))
-    older = dataclasses.replace(kept, keys={"aurora-0": KeptKey(kept.keys["aurora-0"].ring, {1: OLD})})
+    older = dataclasses.replace(kept, keys={"aurora-0": BackedUpKey(kept.keys["aurora-0"].ring, {1: OLD})})
     found = dataclasses.replace(kept, identities={"aurora-0": NEW}).completed([older], directory)
     assert found.keys["aurora-0"].signers == {1: OLD, 2: NEW}
     assert found.keys["aurora-0"].ring.active_key_id == OLD.key_id, "the directory does not trust the other one"

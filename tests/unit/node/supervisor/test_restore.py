@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_control.restore.key_backup import Kept
+from agentworld_control.restore.key_backup import KeyBackup
 from agentworld_control.restore.restore_point import identity_secrets
 from agentworld_core.signing import Ed25519Signer
 from tests.unit.core.manifests.samples import validator
@@ -12,7 +12,7 @@ def test_identities_that_people_had_made_come_back_under_their_names() -> None:
     mine, other = Ed25519Signer(b"i" * 32), Ed25519Signer(b"o" * 32)
     own = validator("own", identity={"secretRef": {"name": "mine", "key": "own.pem"}})
     (made,) = identity_secrets(
-        [own, validator("other")], Kept(manifests=[], keys={}, identities={"own": mine, "other": other})
+        [own, validator("other")], KeyBackup(manifests=[], keys={}, identities={"own": mine, "other": other})
     )
     assert made["metadata"] == {"name": "mine"}
     assert made["stringData"] == {"own.pem": mine.pem().decode()}

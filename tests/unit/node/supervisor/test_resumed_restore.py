@@ -121,9 +121,9 @@ class TestManifestsForACluster:
             return None, None
 
         monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-        monkeypatch.setattr(restoring, "keys_to_go_on", no_keys)
+        monkeypatch.setattr(restoring, "prepare_restore_keys", no_keys)
         monkeypatch.setattr(restoring, "identity_secrets", lambda *_: [])
-        monkeypatch.setattr(restoring, "Restored", lambda **_: SimpleNamespace(manifest=lambda _name: {}))
+        monkeypatch.setattr(restoring, "RestoreHandoff", lambda **_: SimpleNamespace(manifest=lambda _name: {}))
         monkeypatch.setattr("agentworld_node.supervisor.resumable_verification.SAVE_INTERVAL_MS", 0)
 
     async def verify(self, chain: Chain, *, height: int = 8, stop_at: int = 0) -> list[int]:
