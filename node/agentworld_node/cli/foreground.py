@@ -26,7 +26,6 @@ from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.util.input_files import read_file
 from agentworld_node.util.interpreter import check_interpreter
-from agentworld_node.util.lazy_ca_bundle import late_certificates
 from agentworld_node.util.logs import LogFormatter
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
@@ -68,10 +67,9 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     if roles is not None:
         plain = dataclasses.replace(settings, roles=tuple(role.strip() for role in roles.split(","))).to_dict()
         settings = NodeConfig.from_dict(plain)
-    # Late, because it brings the network in, which takes its time.
-    with late_certificates():
-        from agentworld_node.api.server import http_server
-        from agentworld_node.api.startup_server import StartupServer
+    # The network libraries are slow to import, so we import them only after the configuration has been validated.
+    from agentworld_node.api.server import http_server
+    from agentworld_node.api.startup_server import StartupServer
     from agentworld_node.node import Node
     from agentworld_node.sync.snapshot_recovery import regain_snapshot
     from agentworld_node.util.lazy_sandbox import LateSandbox
