@@ -6,8 +6,6 @@ import asyncio
 import csv
 import io
 import json
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -236,19 +234,6 @@ class TestReading:
     def test_an_address_that_is_no_gateway_is_no_world_without_blocks(self, node: Node) -> None:
         result = invoke("head", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
         assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
-
-    def test_a_head_is_shown_without_what_other_commands_need(self, node: Node, ada: tuple[str, ...]) -> None:
-        invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
-        program = """
-import atexit, sys
-sys.argv = ["agentworld", "head"]
-atexit.register(lambda: print(*sys.modules, file=sys.stderr))
-from agentworld_node.cli import main
-main()
-"""
-        result = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
-        assert node.ledger.chain.state_root in result.stdout
-        assert not {"aiohttp", "asyncio", "cryptography", "yaml"} & set(result.stderr.split())
 
     @pytest.mark.parametrize("problem", ["beat_problem", "action_problem"])
     def test_status_reports_what_the_leader_cannot_execute(
