@@ -28,7 +28,7 @@ from agentworld_operator.resources.objects import MANAGER, Object, name_of
 _APPLY = "application/apply-patch+yaml"
 _MERGE = "application/merge-patch+json"
 _JSON = "application/json"
-_PAGE = 500
+_PAGE_SIZE = 500
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,7 @@ KINDS = {
     "Lease": Kind("coordination.k8s.io/v1", "leases"),
 }
 OWN_KINDS = ("World", "Validator", "MembershipKey")
-CHILDREN = tuple(kind for kind in KINDS if kind not in (*OWN_KINDS, "Event"))
+CHILD_KINDS = tuple(kind for kind in KINDS if kind not in (*OWN_KINDS, "Event"))
 """Kinds of which objects are made for a world."""
 
 
@@ -94,7 +94,7 @@ class KubernetesApi:
 
     async def find(self, kind: str, namespace: str | None, *, labels: Mapping[str, str] | None = None) -> list[Object]:
         """Returns the objects of a namespace, or of all, that carry the labels."""
-        query = [("limit", str(_PAGE))]
+        query = [("limit", str(_PAGE_SIZE))]
         if labels:
             query.append(("labelSelector", ",".join(f"{key}={value}" for key, value in sorted(labels.items()))))
         items: list[Object] = []
@@ -168,14 +168,14 @@ class KubernetesApi:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise KubernetesError(f"{method} {path}: no answer ({error})", status=0) from error
         except ApiException as error:
-            raise _typed(method, path, error.status or 0, str(error.body or error.reason)) from error
+            raise _error_from_response(method, path, error.status or 0, str(error.body or error.reason)) from error
         if not 200 <= response.status <= 299:
-            raise _typed(method, path, response.status, data.decode(errors="replace"))
+            raise _error_from_response(method, path, response.status, data.decode(errors="replace"))
         parsed = json.loads(data)
         return parsed if isinstance(parsed, dict) else {}
 
 
-def _typed(method: str, path: str, status: int, body: str) -> KubernetesError:
+def _error_from_response(method: str, path: str, status: int, body: str) -> KubernetesError:
     """Returns the typed error of a failed request, in the API server's own words."""
     reason, message = "", body
     # A proxy in between may answer with something else than a Status object; its text is then the message.
@@ -193,7 +193,7 @@ def _typed(method: str, path: str, status: int, body: str) -> KubernetesError:
 
 # Connection settings: in-cluster credentials, else a kubeconfig.
 
-TOKEN = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
+TOKEN_PATH = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
 
 
 async def connect() -> KubernetesApi:
@@ -208,10 +208,10 @@ async def connect() -> KubernetesApi:
         raise KubernetesError(
             f"no credentials for an API server: {error}; run in a pod, or set KUBECONFIG", status=0
         ) from error
-    return api_at(settings)
+    return create_api(settings)
 
 
-def api_at(settings: client.Configuration) -> KubernetesApi:
+def create_api(settings: client.Configuration) -> KubernetesApi:
     """Returns the client of an API server that has yet to be asked; its writes are fenced."""
     # A read that is answered with Retry-After waits as the answer says, instead of ending a pass that begins again at
     # once.
@@ -224,7 +224,7 @@ def api_at(settings: client.Configuration) -> KubernetesApi:
 
 def in_cluster() -> bool:
     """True when we run in a pod with a ServiceAccount token."""
-    return TOKEN.exists() and "KUBERNETES_SERVICE_HOST" in os.environ
+    return TOKEN_PATH.exists() and "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 def server_address() -> str:

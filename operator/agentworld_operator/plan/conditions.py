@@ -52,7 +52,9 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
     for kind, pods in (("gateway", facts.gateways), ("observer", facts.observers)):
         ready, wanted = len([pod for pod in pods.values() if pod.ready]), follower_spec(world, kind).replicas
         if ready < wanted and not has_other_cause:
-            messages.append(f"{ready} of {wanted} pods of Deployment {objects.follower(world.name, kind)} are ready")
+            messages.append(
+                f"{ready} of {wanted} pods of Deployment {objects.follower_name(world.name, kind)} are ready"
+            )
     return [true(reasons.PROGRESSING, reasons.STARTING, message) for message in messages]
 
 

@@ -72,7 +72,7 @@ def follower_id(topology: Topology, kind: str) -> str:
 
     It is that of their Deployment, or of the first of them where an older Validator has that already.
     """
-    name = objects.follower(topology.world.name, kind)
+    name = objects.follower_name(topology.world.name, kind)
     if not any(name in (item.name, item.spec.validator_id) for item in topology.validators):
         return name
     return next((node.name for node in topology.followers(kind)), name)
@@ -187,7 +187,7 @@ def read_genesis(config_map: Object) -> Genesis:
 def renewal_config_map(world: Metadata, renewal: Draft, *, after: int) -> Object:
     """Returns the ConfigMap with the directory of the validators that go on after a block, and its signatures."""
     documents = {RENEWAL_FILE: renewal.encode(), "height": str(after).encode()}
-    return documents_config_map(world, objects.renewal_config(world.name), documents)
+    return documents_config_map(world, objects.rekey_config(world.name), documents)
 
 
 def read_renewal(config_map: Object | None) -> tuple[int, Draft] | None:
@@ -245,7 +245,7 @@ def key_folder_secret(world: Metadata, validator: str, keys: Mapping[int, Ed2551
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": metadata(world, objects.key_folder_secret(validator), component="key-folder", validator=validator),
+        "metadata": metadata(world, objects.key_dir_secret(validator), component="key-folder", validator=validator),
         "type": "Opaque",
         "data": data,
     }

@@ -18,7 +18,7 @@ from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotatio
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.keys import HeldKey, HeldKeys
-from agentworld_operator.resources.status import observed, whole, without_empty
+from agentworld_operator.resources.status import base_status, fit_to_schema, without_empty
 
 
 def key_status(
@@ -51,10 +51,10 @@ def key_status(
             "publicKey": active.entry.public_key.hex() if active else "",
         }
     due = next_rotation_ms(key.spec, held.ring(facts.membership.active.get(key.name, "")), now_ms=facts.now_ms)
-    result = whole(
+    result = fit_to_schema(
         MembershipKeyStatus,
         {
-            **observed(stored, conditions, now_ms=facts.now_ms),
+            **base_status(stored, conditions, now_ms=facts.now_ms),
             **signing,
             "keys": rows,
             "nextRotationTime": timestamp(due) if due is not None else "",

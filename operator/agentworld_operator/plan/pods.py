@@ -73,7 +73,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     volumes = [
         {"name": "data", "persistentVolumeClaim": {"claimName": claim}},
         *_documents(world.name, f"{node.name}.json"),
-        _secret_volume("keys", objects.key_folder_secret(node.name)),
+        _secret_volume("keys", objects.key_dir_secret(node.name)),
         _secret_volume(
             "identity",
             identity.name if identity else objects.identity_secret(node.name),
@@ -121,7 +121,7 @@ def volume_claim(topology: Topology, node: NodePlan, *, name: str) -> Object:
 def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     """Returns the Deployment of the gateways or observers, which make an identity each and hold no key of the world."""
     world = topology.world
-    name, spec = objects.follower(world.name, kind), follower_spec(world, kind)
+    name, spec = objects.follower_name(world.name, kind), follower_spec(world, kind)
     template, file = spec.template, f"{files.follower_id(topology, kind)}.json"
     container = _node_container(topology, image, template, file, _mounts())
     # Not an argument: the World may name an older image, which would refuse it.

@@ -55,7 +55,7 @@ def follower_service(topology: Topology, kind: str) -> Object:
     """Returns the Service that clients use, or the one of the observers."""
     world = topology.world
     service = follower_spec(world, kind).service
-    meta = metadata(world.metadata, objects.follower(world.name, kind), component=kind)
+    meta = metadata(world.metadata, objects.follower_name(world.name, kind), component=kind)
     meta["annotations"] = {**service.annotations, **meta["annotations"]}
     ports = [{"name": "http", "port": service.port, "targetPort": "http", "protocol": "TCP"}]
     if _opens_peer_port(service):
@@ -132,7 +132,7 @@ def pending_load_balancers(topology: Topology, live: Mapping[str, Object]) -> li
     """Return the names of the existing Services that the World needs an address for, and that have none yet."""
     names = without_address(topology)
     for kind in FOLLOWERS:
-        spec, name = follower_spec(topology.world, kind), objects.follower(topology.world.name, kind)
+        spec, name = follower_spec(topology.world, kind), objects.follower_name(topology.world.name, kind)
         load_balancer = (live.get(name, {}).get("status") or {}).get("loadBalancer") or {}
         if spec.replicas and spec.service.type == "LoadBalancer" and not load_balancer.get("ingress"):
             names.append(name)
@@ -227,7 +227,7 @@ def network_policies(
             {"ports": p2p} if _opens_peer_port(follower_spec(world, kind).service) else {"from": peers, "ports": p2p}
         )
         ingress = [nodes, {"ports": [_port(HTTP_PORT)]}]
-        found.append(_policy(topology, objects.follower(world.name, kind), kind, ingress=ingress, egress=egress))
+        found.append(_policy(topology, objects.follower_name(world.name, kind), kind, ingress=ingress, egress=egress))
     return found
 
 

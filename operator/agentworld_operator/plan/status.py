@@ -25,7 +25,13 @@ from agentworld_operator.plan.conditions import world_conditions
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, selector, to_base64
-from agentworld_operator.resources.status import conditions_of, milliseconds_of, observed, whole, without_empty
+from agentworld_operator.resources.status import (
+    base_status,
+    conditions_of,
+    fit_to_schema,
+    milliseconds_of,
+    without_empty,
+)
 
 
 def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]:
@@ -38,10 +44,10 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
     before = stored.get("status") or {}
     rows = redelivery_rows(facts, before.get("replay") or [])
     conditions, waits = world_conditions(facts, conditions_of(stored), replay=rows, waits=before.get("waits") or [])
-    result = whole(
+    result = fit_to_schema(
         WorldStatus,
         {
-            **observed(stored, conditions, now_ms=facts.now_ms),
+            **base_status(stored, conditions, now_ms=facts.now_ms),
             "waits": waits,
             "phase": world_phase(facts, conditions),
             # Kept while the genesis is gone, as it tells which one is the right one.
@@ -114,7 +120,7 @@ def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms:
     replaced: dict[str, Condition] = {}
     for condition in conditions:
         replaced.setdefault(condition.type, condition)
-    rows = observed(stored, replaced.values(), now_ms=now_ms)["conditions"]
+    rows = base_status(stored, replaced.values(), now_ms=now_ms)["conditions"]
     rows += [row for kind, row in conditions_of(stored).items() if kind not in replaced]
     return {**(stored.get("status") or {}), "conditions": rows}
 
@@ -294,7 +300,7 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
     world = facts.topology.world
     if not world.spec.gateway.replicas:
         return {}
-    host = f"{objects.follower(world.name, 'gateway')}.{world.metadata.namespace}.svc"
+    host = f"{objects.follower_name(world.name, 'gateway')}.{world.metadata.namespace}.svc"
     return {"gateway": f"http://{host}:{world.spec.gateway.service.port}"}
 
 
@@ -321,10 +327,10 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
         _key_ready(facts, node),
         _degraded(facts, node),
     ]
-    result = whole(
+    result = fit_to_schema(
         ValidatorStatus,
         {
-            **observed(stored, conditions, now_ms=facts.now_ms),
+            **base_status(stored, conditions, now_ms=facts.now_ms),
             "phase": stage,
             "peerId": facts.membership.peer_ids.get(node.name, ""),
             "publicKey": active.entry.public_key.hex() if active else "",

@@ -9,7 +9,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.pod_state import PodFacts
-from agentworld_operator.resources.objects import Object, bytes_of, is_name, requested
+from agentworld_operator.resources.objects import Object, bytes_of, is_name, requested_storage
 
 MIB, GIB = 1 << 20, 1 << 30
 
@@ -38,7 +38,7 @@ def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -
     if not storage.max_size:
         return Growth(hindered="does not grow automatically: raise storage.size, or set storage.maxSize")
     # A provisioner may give more than was requested, and a request below the capacity would change nothing.
-    size, limit = max(bytes_of(requested(claim)), _capacity(claim)), bytes_of(storage.max_size)
+    size, limit = max(bytes_of(requested_storage(claim)), _capacity(claim)), bytes_of(storage.max_size)
     if size >= limit:
         return Growth(hindered=f"has reached storage.maxSize, {storage.max_size}: raise it")
     larger = size + max(size // 2, GIB)
@@ -47,10 +47,10 @@ def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -
 
 def describe_pending_resize(claim: Object) -> str:
     """Return why a bound volume is smaller than its claim requests, or an empty string if it is not."""
-    if not 0 < _capacity(claim) < bytes_of(requested(claim)):
+    if not 0 < _capacity(claim) < bytes_of(requested_storage(claim)):
         return ""
     cause = _resize_message(claim) or "the storage driver has not resized it; see the events of its claim"
-    return f"has yet to grow to {requested(claim)}: {cause}"
+    return f"has yet to grow to {requested_storage(claim)}: {cause}"
 
 
 def _capacity(claim: Object) -> int:

@@ -30,11 +30,11 @@ from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.objects import (
     WORLD_UID,
     Object,
+    annotated_world_uid,
     data_of,
     is_deleting,
     is_irreplaceable,
     label,
-    made_for,
     name_of,
     owner_of,
     owner_patch,
@@ -107,8 +107,8 @@ def _left_behind(applier: Applier) -> dict[str, list[Object]]:
     for kind, objects in applier.children.items():
         ours = applier.ours(kind)
         for name, obj in objects.items():
-            if made_for(obj) and name not in ours:
-                left.setdefault(made_for(obj), []).append(obj)
+            if annotated_world_uid(obj) and name not in ours:
+                left.setdefault(annotated_world_uid(obj), []).append(obj)
     return left
 
 

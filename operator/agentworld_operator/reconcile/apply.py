@@ -10,15 +10,15 @@ from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.errors import AlreadyExists, KubernetesError
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.resources.objects import (
-    APPLIED,
+    APPLIED_HASH,
     COMPONENT_LABEL,
     Object,
+    annotated_world_uid,
     annotation,
     belongs_to,
     digest_of,
     is_deleting,
     label,
-    made_for,
     name_of,
     owner_patch,
     uid_of,
@@ -91,7 +91,7 @@ class Applier:
         """Makes our fields of the object as desired; None when it is not ours or was refused."""
         desired = with_owner(desired, self._world, retain=self._retain)
         # By a digest of what we want, a field that we no longer want is noticed.
-        noted = {**(desired["metadata"].get("annotations") or {}), APPLIED: digest_of(desired)}
+        noted = {**(desired["metadata"].get("annotations") or {}), APPLIED_HASH: digest_of(desired)}
         desired = {**desired, "metadata": {**desired["metadata"], "annotations": noted}}
         kind, name = desired["kind"], name_of(desired)
         live = self.live(kind, name) or await self._kube.get(kind, self._world.namespace, name)
@@ -101,7 +101,7 @@ class Applier:
                 return None
             if is_deleting(live):
                 return None
-            if annotation(live, APPLIED) == annotation(desired, APPLIED):
+            if annotation(live, APPLIED_HASH) == annotation(desired, APPLIED_HASH):
                 if self._settled.is_settled(live):
                     return live
                 if covers(live, desired):
@@ -214,7 +214,7 @@ class Applier:
         return belongs_to(live, self._world.uid)
 
     def _reject(self, live: Object) -> None:
-        uid = made_for(live)
+        uid = annotated_world_uid(live)
         former = (
             f" (made for a former World: agentworld.dev/adopt={uid} takes it up)" if not self._is_ours(live) else ""
         )

@@ -65,7 +65,7 @@ class KubernetesHome:
     def ring(self, key: str) -> KeyRing:
         """Returns the generations of a key, as its Secrets have them."""
         validator = self._validators[key]
-        folder = self._applier.live("Secret", objects.key_folder_secret(validator)) if validator else None
+        folder = self._applier.live("Secret", objects.key_dir_secret(validator)) if validator else None
         return self.held[key].ring(key_id_in(folder, "active") if validator else self._signing.get(key, ""))
 
     def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
@@ -105,7 +105,7 @@ class KubernetesHome:
             return {key_id_of(public_key): public_key}
         if key.spec.secret_ref is not None:
             return keys_in(await self._get(key.spec.secret_ref.name))
-        return keys_in(self._applier.live("Secret", objects.key_folder_secret(key.spec.validator)))
+        return keys_in(self._applier.live("Secret", objects.key_dir_secret(key.spec.validator)))
 
     async def _gone(self, key: MembershipKey, entry: KeyEntry) -> InvalidField:
         """Returns the error that nobody has a key that nodes trust, with the command that restores it."""

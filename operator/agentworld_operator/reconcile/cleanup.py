@@ -33,7 +33,7 @@ from agentworld_operator.resources.objects import (
     name_of,
     uid_of,
 )
-from agentworld_operator.resources.status import merge_patch, observed
+from agentworld_operator.resources.status import base_status, merge_patch
 
 log = logging.getLogger(__name__)
 
@@ -150,7 +150,7 @@ async def release_orphans(context: Context, namespace: str, world: str) -> None:
             message = f"there is no World {world} in this namespace: make it, or delete this {kind}"
             stored = raw.get("status") or {}
             ready = reasons.false(reasons.READY, reasons.WORLD_MISSING, message)
-            status = {**stored, **observed(raw, [ready], now_ms=context.now_ms())}
+            status = {**stored, **base_status(raw, [ready], now_ms=context.now_ms())}
             status.pop("phase", None)  # no node is polled any more, so the Validator must not stay Voting
             patch = merge_patch(stored, status)
             if patch:

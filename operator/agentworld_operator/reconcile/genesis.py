@@ -99,7 +99,7 @@ async def ensure_genesis(here: Pass, *, acting: bool) -> GenesisResult:
 
 async def _renew(here: Pass) -> Draft | None:
     """Returns the directory without which a restored world cannot go on, while it lacks signatures."""
-    found = files.read_renewal(here.applier.our("ConfigMap", objects.renewal_config(here.world.name)))
+    found = files.read_renewal(here.applier.our("ConfigMap", objects.rekey_config(here.world.name)))
     if found is None or not found[1].lacks():
         return None
     draft = merge_stored_signatures(here.home, here.topology, found[1])

@@ -19,12 +19,12 @@ from agentworld_core.messages import Directory, Equivocation, Genesis
 from agentworld_core.planning.topology import WORLD_LABEL, why_not_named
 from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.kube import CHILDREN, KubernetesApi
+from agentworld_operator.kube import CHILD_KINDS, KubernetesApi
 from agentworld_operator.plan.pod_state import PodFacts
 from agentworld_operator.plan.sinks import HIDDEN, Reference
 from agentworld_operator.reconcile.context import Context, Snapshot
 from agentworld_operator.reconcile.scope import Pass
-from agentworld_operator.resources.objects import Object, by_name, key_folder_secret, name_of
+from agentworld_operator.resources.objects import Object, by_name, key_dir_secret, name_of
 
 
 async def read_world(kube: KubernetesApi, raw_world: Object) -> Snapshot:
@@ -34,18 +34,18 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> Snapshot:
     raw_validators, raw_keys, *children = await asyncio.gather(
         kube.find("Validator", namespace),
         kube.find("MembershipKey", namespace),
-        *(kube.find(kind, namespace, labels=mine) for kind in CHILDREN),
+        *(kube.find(kind, namespace, labels=mine) for kind in CHILD_KINDS),
     )
     invalid: dict[str, InvalidManifest] = {}
     world = _parse(raw_world, invalid)
     own_validators, own_keys = members_of(name, raw_validators), members_of(name, raw_keys)
     validators = [_parse(raw, invalid) for raw in own_validators]
     keys = [_parse(raw, invalid) for raw in own_keys]
-    made = {kind: by_name(found) for kind, found in zip(CHILDREN, children, strict=True)}
+    made = {kind: by_name(found) for kind, found in zip(CHILD_KINDS, children, strict=True)}
     for item in validators:
         if isinstance(world, World) and isinstance(item, Validator):
             problem = why_not_named(world, item)
-            if problem is not None and key_folder_secret(item.name) not in made["Secret"]:
+            if problem is not None and key_dir_secret(item.name) not in made["Secret"]:
                 invalid[f"Validator {item.name}"] = InvalidManifest(f"Validator {item.name}", [problem])
     return Snapshot(
         raw_world=raw_world,

@@ -24,8 +24,8 @@ from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.bucket import read_copy
 from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import (
-    REACHED,
-    RESTORED,
+    REACHED_HEIGHT,
+    RESTORED_FROM,
     Object,
     data_of,
     genesis_config,
@@ -103,9 +103,9 @@ async def _begin(here: Pass, found: RestoreHandoff) -> Succession:
         says += "; keep a copy of these Secrets elsewhere, then delete them"
         return Succession(obstacle=(reasons.NOT_RESTORED, says))
     genesis = files.genesis_config_map(world.metadata, encode(found.genesis))
-    genesis["metadata"]["annotations"][REACHED] = str(found.height)
+    genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(found.height)
     if found.past is not None:
-        genesis["metadata"]["annotations"][RESTORED] = json.dumps(as_manifest(found.past))
+        genesis["metadata"]["annotations"][RESTORED_FROM] = json.dumps(as_manifest(found.past))
     if found.renewal is not None:
         await applier.create(files.renewal_config_map(world.metadata, found.renewal, after=found.height))
     if await applier.create(genesis) is None:

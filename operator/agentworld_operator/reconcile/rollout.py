@@ -202,7 +202,7 @@ def _rolling(here: Pass, facts: WorldFacts, *, coming: Sequence[str]) -> str:
     """Returns which followers are being replaced; that one finds no place says nothing about validators."""
     rolling = []
     for kind, pods in (("gateway", facts.gateways), ("observer", facts.observers)):
-        name = objects.follower(here.world.name, kind)
+        name = objects.follower_name(here.world.name, kind)
         live, troubles = here.applier.our("Deployment", name), [pod.reason for pod in pods.values() if pod.reason]
         if live is None or reasons.UNSCHEDULABLE in troubles:
             continue

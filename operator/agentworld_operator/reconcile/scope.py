@@ -20,7 +20,7 @@ from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import KubernetesHome
 from agentworld_operator.reconcile.context import Context, Snapshot
 from agentworld_operator.resources import objects
-from agentworld_operator.resources.objects import REACHED, RESTORED, Object, annotation
+from agentworld_operator.resources.objects import REACHED_HEIGHT, RESTORED_FROM, Object, annotation
 
 
 @dataclass(kw_only=True)
@@ -80,19 +80,19 @@ class Pass:
     @property
     def noted_height(self) -> int:
         """A height that the world is known to have had; 0 before its first block."""
-        noted = annotation(self.genesis, REACHED) if self.genesis else ""
+        noted = annotation(self.genesis, REACHED_HEIGHT) if self.genesis else ""
         return int(noted) if noted.isdecimal() else 0
 
     @property
     def restored(self) -> RestoreSpec | None:
         """The bucket from which the world came back, where that is not its own; what the World says now is ignored."""
-        noted = annotation(self.genesis, RESTORED) if self.genesis else ""
+        noted = annotation(self.genesis, RESTORED_FROM) if self.genesis else ""
         return read(RestoreSpec, json.loads(noted)) if noted else None
 
     @property
     def renewal(self) -> Renewal:
         """The directory of new validators, for the nodes of a world whose old ones have lost their keys."""
-        found = files.read_renewal(self.applier.our("ConfigMap", objects.renewal_config(self.world.name)))
+        found = files.read_renewal(self.applier.our("ConfigMap", objects.rekey_config(self.world.name)))
         return Renewal.of(found[0], cast("Directory", found[1].document)) if found else Renewal()
 
 

@@ -18,8 +18,8 @@ from agentworld_operator.plan.volumes import Growth, describe_pending_resize, pl
 from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import (
     CHOSEN_CLASS,
-    GIVEN,
     SELECTED_NODE,
+    TEMPLATE_KEYS,
     Object,
     annotation,
     bytes_of,
@@ -27,7 +27,7 @@ from agentworld_operator.resources.objects import (
     is_name,
     label,
     name_of,
-    requested,
+    requested_storage,
 )
 from agentworld_operator.resources.status import milliseconds_of
 
@@ -95,7 +95,7 @@ async def _replace_unmade(here: Pass, node: NodePlan, claim: Object) -> bool:
         return False
     storage = here.topology.validator(node.name).spec.storage
     wanted, chosen = storage.storage_class_name, annotation(claim, CHOSEN_CLASS)
-    size = requested(claim) or storage.size
+    size = requested_storage(claim) or storage.size
     same_class = wanted == (chosen or (wanted and claim["spec"].get("storageClassName", "")))
     if same_class and bytes_of(size) == bytes_of(storage.size):
         if wanted:
@@ -115,7 +115,7 @@ async def _grow(here: Pass, node: NodePlan, claim: Object, status: NodeStatus | 
     Whether it can is up to its storage class: the API server refuses the patch where that allows no expansion.
     """
     storage = here.topology.validator(node.name).spec.storage
-    if bytes_of(storage.size) > bytes_of(requested(claim) or storage.size):
+    if bytes_of(storage.size) > bytes_of(requested_storage(claim) or storage.size):
         await here.applier.try_patch(claim, _request(storage.size))
         return Growth()
     growth = plan_growth(storage, claim, status)
@@ -170,7 +170,7 @@ async def _label(here: Pass, node: NodePlan, claim: Object) -> None:
     storage = here.topology.validator(node.name).spec.storage
     patch: dict[str, dict[str, str | None]] = {"labels": {}, "annotations": {}}
     for kind, wanted in (("labels", storage.labels), ("annotations", storage.annotations)):
-        has, note = claim["metadata"].get(kind) or {}, f"{GIVEN}-{kind}"
+        has, note = claim["metadata"].get(kind) or {}, f"{TEMPLATE_KEYS}-{kind}"
         taken = [key for key in annotation(claim, note).split(",") if key in has and key not in wanted]
         patch[kind] |= dict.fromkeys(taken)
         patch[kind] |= {key: value for key, value in wanted.items() if has.get(key) != value}

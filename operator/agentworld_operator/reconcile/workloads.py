@@ -29,7 +29,7 @@ from agentworld_operator.reconcile.volumes import ensure_volume
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     MOUNTS_REVISION,
-    REACHED,
+    REACHED_HEIGHT,
     TEMPLATE_HASH,
     Object,
     annotation,
@@ -94,7 +94,7 @@ async def _note_reached(here: Pass, facts: WorldFacts) -> None:
     known.update(missing)
     height, noted = facts.reached, here.noted_height
     if here.genesis and height and (not noted or height < noted or (starts and height > noted)):
-        await here.applier.annotate(here.genesis, {REACHED: str(height)})
+        await here.applier.annotate(here.genesis, {REACHED_HEIGHT: str(height)})
 
 
 async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
@@ -221,7 +221,7 @@ async def _ensure_pod(here: Pass, node: NodePlan, *, claim: str, shared: str) ->
     files that all nodes mount.
     """
     applier, topology, image = here.applier, here.topology, here.context.settings.image
-    folder = folder_revision(applier.live("Secret", objects.key_folder_secret(node.name)))
+    folder = folder_revision(applier.live("Secret", objects.key_dir_secret(node.name)))
     revision = {MOUNTS_REVISION: f"{folder}.{shared}"}
     pod = applier.our("Pod", node.name)
     if pod is None:
@@ -255,7 +255,7 @@ async def _ensure_followers(here: Pass, config: str) -> dict[str, str]:
             desired, change = next_deployment(here, kind)
             changes[name_of(desired)] = change
             await here.applier.ensure(desired)
-    await here.applier.remove_others("Deployment", [objects.follower(here.world.name, kind) for kind in kinds])
+    await here.applier.remove_others("Deployment", [objects.follower_name(here.world.name, kind) for kind in kinds])
     for pod in (pod for kind in kinds for pod in here.applier.pods_of(kind)):
         await here.applier.annotate(pod, {MOUNTS_REVISION: config})
     return changes

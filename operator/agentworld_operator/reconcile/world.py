@@ -345,7 +345,7 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
         gateways=gateways,
         observers=observers,
         observer_address=peer_address(
-            applier.our("Service", objects.follower(world.name, "observer")),
+            applier.our("Service", objects.follower_name(world.name, "observer")),
             [pod.machine for _, pod in sorted(observers.items()) if pod.ready],
         ),
         pending_load_balancers=tuple(pending_load_balancers(here.topology, applier.ours("Service"))),
@@ -370,7 +370,7 @@ def _refused(here: Pass) -> tuple[str, ...]:
     made = {f"Pod {node.name}": _template(here, node.name) for node in here.topology.members}
     says = list(here.applier.refused)
     for kind, template in _FOLLOWER_TEMPLATES.items():
-        name = objects.follower(here.world.name, kind)
+        name = objects.follower_name(here.world.name, kind)
         made[f"Deployment {name}"] = template
         live = here.applier.live("Deployment", name)
         if refusal := refusal_of(live):

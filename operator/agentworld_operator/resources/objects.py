@@ -19,14 +19,14 @@ MANAGER = "agentworld-operator"
 APP = "agent-world-node"
 COMPONENT_LABEL = "app.kubernetes.io/component"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
-APPLIED = "agentworld.dev/applied"
+APPLIED_HASH = "agentworld.dev/applied"
 WORLD_UID = "agentworld.dev/world-uid"
 TEMPLATE_HASH = "agentworld.dev/template-hash"
-REACHED = "agentworld.dev/reached"
+REACHED_HEIGHT = "agentworld.dev/reached"
 """On the genesis: a height that the world is known to have had. It is written once and lives as long as the genesis."""
-RESTORED = "agentworld.dev/restored"
+RESTORED_FROM = "agentworld.dev/restored"
 """On the genesis: the bucket from which the world came back, where that is not its own, and the last block there."""
-GIVEN = "agentworld.dev/given"
+TEMPLATE_KEYS = "agentworld.dev/given"
 """On volumes, with ``-labels`` and ``-annotations``: the names of those that came from the template."""
 CHOSEN_CLASS = "agentworld.dev/storage-class"
 MOUNTS_REVISION = "agentworld.dev/mounts-revision"
@@ -62,7 +62,7 @@ def label(obj: Mapping[str, Any], key: str) -> str:
     return str((obj["metadata"].get("labels") or {}).get(key, ""))
 
 
-def made_for(obj: Mapping[str, Any]) -> str:
+def annotated_world_uid(obj: Mapping[str, Any]) -> str:
     """Returns the uid of the World that an object was made for, by its annotation; empty when that is no uid.
 
     People are told to take up such a World, and whoever may write an object can write anything into its annotations.
@@ -192,7 +192,7 @@ def bytes_of(quantity: str) -> int:
     return int(parse_quantity(quantity) or 0)
 
 
-def requested(claim: Mapping[str, Any]) -> str:
+def requested_storage(claim: Mapping[str, Any]) -> str:
     """Returns how much storage a claim asks for, empty when it does not say."""
     return str(((claim["spec"].get("resources") or {}).get("requests") or {}).get("storage", ""))
 
@@ -227,7 +227,7 @@ def peers_service(world: str) -> str:
     return f"{world}-peers"
 
 
-def follower(world: str, kind: str) -> str:
+def follower_name(world: str, kind: str) -> str:
     """Returns the name of the Deployment, the Service and the node configuration of the gateways or observers."""
     return f"{world}-{kind}"
 
@@ -262,7 +262,7 @@ def unsigned_config(world: str) -> str:
     return f"{world}-unsigned"
 
 
-def renewal_config(world: str) -> str:
+def rekey_config(world: str) -> str:
     """Returns the name of the ConfigMap with the directory that brings in new validators."""
     return f"{world}-renewal"
 
@@ -292,7 +292,7 @@ def key_secret(key: str, generation: int) -> str:
     return f"{key}-g{generation}"
 
 
-def key_folder_secret(validator: str) -> str:
+def key_dir_secret(validator: str) -> str:
     """Returns the name of the Secret that a validator's pod mounts as its key folder."""
     return f"{validator}-keys"
 

@@ -21,7 +21,7 @@ def conditions_of(obj: Mapping[str, Any]) -> dict[str, Mapping[str, Any]]:
     return {str(item.get("type")): item for item in stored if isinstance(item, Mapping)}
 
 
-def observed(obj: Mapping[str, Any], wanted: Iterable[Condition], *, now_ms: int) -> dict[str, Any]:
+def base_status(obj: Mapping[str, Any], wanted: Iterable[Condition], *, now_ms: int) -> dict[str, Any]:
     """Returns what every status begins with: the generation that it speaks of, and the conditions."""
     generation = int(obj["metadata"].get("generation") or 0)
     rows = [
@@ -50,7 +50,7 @@ def without_empty(values: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in values.items() if value is not None and value not in ("", [], {})}
 
 
-def whole(kind: type[Any], values: Mapping[str, Any]) -> dict[str, Any]:
+def fit_to_schema(kind: type[Any], values: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a status without fields that say nothing, and each list cut to what its definition takes.
 
     For one row too many the API server would refuse the whole status.

@@ -17,7 +17,7 @@ from agentworld_operator.plan.facts import implied_manifest
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod, volume_claim
 from agentworld_operator.plan.sinks import plan_sinks, references
 from agentworld_operator.reconcile.apply import covers
-from agentworld_operator.resources.objects import REACHED, Object, annotation
+from agentworld_operator.resources.objects import REACHED_HEIGHT, Object, annotation
 from tests.effort import few_of
 from tests.unit.core.manifests.samples import world
 from tests.unit.core.planning.test_node_settings import REQUIRED_WITH, values
@@ -92,7 +92,7 @@ def topology_of(harness: Harness) -> Topology:
 def not_as_declared(harness: Harness) -> list[str]:
     """Returns the objects that are not there as the operator would make them for a new World."""
     wrong, genesis = [], harness.kube.read("ConfigMap", "aurora-genesis")
-    for desired in objects_of(topology_of(harness), reached=int(annotation(genesis, REACHED) or 0)):
+    for desired in objects_of(topology_of(harness), reached=int(annotation(genesis, REACHED_HEIGHT) or 0)):
         kind, name = desired["kind"], desired["metadata"]["name"]
         desired["metadata"]["labels"].pop("app.kubernetes.io/instance", None)  # not on what outlives a World
         desired.get("data", {}).pop("peers.json", None)  # it has the identities of the nodes

@@ -18,7 +18,7 @@ from agentworld_core.codec import decode
 from agentworld_core.messages import Revocation
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError, NotLeading
 from agentworld_operator.fence import fenced
-from agentworld_operator.kube import KubernetesApi, api_at, connect
+from agentworld_operator.kube import KubernetesApi, connect, create_api
 from agentworld_operator.reconcile.context import node_client
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -41,7 +41,7 @@ async def served(handler: Handler) -> AsyncIterator[str]:
 
 
 def connection_to(address: str, *, timeout_seconds: float) -> KubernetesApi:
-    api = api_at(client.Configuration(host=f"http://{address}"))
+    api = create_api(client.Configuration(host=f"http://{address}"))
     return dataclasses.replace(api, timeout_seconds=timeout_seconds)
 
 

@@ -15,7 +15,7 @@ from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import pod_facts, stranded_since_ms
 from agentworld_operator.reconcile.read import fingerprint, own_answers
-from agentworld_operator.resources.status import merge_patch, milliseconds_of, observed
+from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
 
 READY = Condition(type="Ready", status="True", reason="AsExpected", message="fine")
 
@@ -26,9 +26,9 @@ def stored(**changes: Any) -> dict[str, Any]:
 
 
 def test_the_transition_time_moves_only_with_the_status() -> None:
-    (kept,) = observed(stored(), [READY], now_ms=0)["conditions"]
+    (kept,) = base_status(stored(), [READY], now_ms=0)["conditions"]
     assert (kept["lastTransitionTime"], kept["reason"], kept["observedGeneration"]) == ("then", "AsExpected", 3)
-    (moved,) = observed(stored(status="False"), [READY], now_ms=0)["conditions"]
+    (moved,) = base_status(stored(status="False"), [READY], now_ms=0)["conditions"]
     assert moved["lastTransitionTime"] == "1970-01-01T00:00:00Z"
 
 
