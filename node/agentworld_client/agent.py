@@ -15,8 +15,9 @@ from agentworld_client.agent_keys import kept
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
 from agentworld_client.events import Event as Event  # noqa: PLC0414 - programs take it from here
 from agentworld_client.events import EventFilter
-from agentworld_client.gateway import SHORTEST_PAUSE, GatewayClient
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
+from agentworld_client.transport import SHORTEST_PAUSE
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, Unauthorized

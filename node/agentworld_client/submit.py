@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.gateway import GatewayClient, Turns, remember, unanswered
+from agentworld_client.exactly_once import Turns, remember, unanswered
+from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import Value, encode
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import Ed25519Signer

@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from agentworld_client import gateway as submission
+from agentworld_client import exactly_once
 from agentworld_client.agent import commit
 from agentworld_client.errors import OutcomeUnknown
-from agentworld_client.gateway import GatewayClient, Turns
+from agentworld_client.exactly_once import Turns
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import decode, encode_value
 from agentworld_core.errors import NonceUsed
@@ -138,7 +139,7 @@ async def test_what_later_actions_of_the_agent_have_overtaken_does_not_follow_th
 
 
 async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() -> None:
-    wanted = submission.remember(
+    wanted = exactly_once.remember(
         action("ada", "agent.move", {"to": [1, 1]}, NOW),
         lambda _one, used: action("ada", "agent.move", {"to": [1, 1]}, used.next_free),
     )
@@ -148,7 +149,7 @@ async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() ->
 
 
 async def test_an_action_whose_nonce_is_contested_is_not_taken_for_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(submission, "RENEWALS", 1)
+    monkeypatch.setattr(exactly_once, "RENEWALS", 1)
     contested = {"error": NonceContested(NOW, waiting="a" * 64).as_dict()}
     world, wanted = World(NonceWindow(0)), agent().act("agent.move", {"to": [1, 1]})
     monkeypatch.setattr(world, "take", lambda _: contested)

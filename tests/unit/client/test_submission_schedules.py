@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from agentworld_client import gateway
+from agentworld_client import exactly_once
 from agentworld_client.errors import GatewayUnreachable
-from agentworld_client.gateway import Submission
+from agentworld_client.exactly_once import Submission
 from agentworld_client.submit import Agent
 from agentworld_core.codec import Value
 from agentworld_core.errors import NonceUsed
@@ -138,7 +138,7 @@ class NoTime:
 
 @pytest.mark.parametrize("seed", few_of(range(20), 3, 8))
 async def test_each_action_is_taken_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gateway, "asyncio", NoTime)
+    monkeypatch.setattr(exactly_once, "asyncio", NoTime)
     world = World(seed)
 
     def clock(ahead: int) -> Callable[[], int]:

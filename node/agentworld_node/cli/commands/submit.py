@@ -19,7 +19,8 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
-from agentworld_client.gateway import GatewayClient, newest
+from agentworld_client.exactly_once import newest
+from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.util.text import listing
