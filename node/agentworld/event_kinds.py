@@ -8,8 +8,8 @@ from collections.abc import Collection
 from agentworld.chain import MemoryChain
 from agentworld_client.description import description_of
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_core.world.modules.apply import open_table
 from agentworld_core.world.modules.isolation import RULE_ENTRY
+from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.output import is_kernel_kind, kinds_of
 from agentworld_core.world.modules.parsing import kind_matches
 

@@ -12,10 +12,11 @@ from agentworld_client.json_format import document
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.actions import payloads_by
-from agentworld_core.world.modules.apply import open_table, read_artifact
+from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.description import action_kinds, take_payload
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.modules.manifest import ModuleManifest
+from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.parsing import kind_matches, read_json, take_pattern
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
 from agentworld_core.world.payloads import meaning, refusal

@@ -61,7 +61,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite
 from agentworld_core.signing import Ed25519Signer, sign
-from agentworld_core.world.modules.apply import last_beat
+from agentworld_core.world.modules.module_table import last_beat
 from tests.simulation.chain import ACTIONS_IN_A_BLOCK, Chain
 from tests.simulation.disk import Disk
 from tests.simulation.history import Frame

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from agentworld_core.codec import decode
 from agentworld_core.messages import ActionEnvelope, Directory
-from agentworld_core.world.modules.apply import last_beat
+from agentworld_core.world.modules.module_table import last_beat
 from tests.simulation.adversary import Liar, Twin
 from tests.simulation.chain import Executions, action, beginning
 from tests.simulation.chaos import Chaos

@@ -39,8 +39,8 @@ from agentworld_core.ledger.deadline import (
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory, WorldBlock
 from agentworld_core.signing import Signer, key_id_of
 from agentworld_core.world.actions import AGENT_REGISTER
-from agentworld_core.world.modules.apply import last_beat, open_table
 from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
+from agentworld_core.world.modules.module_table import last_beat, open_table
 from agentworld_core.world.modules.sandbox import Sandbox
 
 PROPOSAL_BYTES = 960 * 1024

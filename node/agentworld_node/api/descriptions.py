@@ -6,7 +6,7 @@ import asyncio
 import json
 
 from agentworld_client.description import description_of
-from agentworld_core.world.modules.apply import ModuleTable, open_table
+from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.state import read_rules
 from agentworld_node.ledger.state_view import Moment
 

@@ -44,7 +44,7 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.ordering.mempool import Waiting
 from agentworld_core.signing import unsigned_id
-from agentworld_core.world.modules.apply import last_beat
+from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
 from agentworld_node.alerts.service import Alerts
 from agentworld_node.alerts.sinks import document_of

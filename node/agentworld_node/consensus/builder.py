@@ -18,7 +18,7 @@ from agentworld_core.ledger.omissions import MAX_OMISSIONS, SET_ASIDE_MS, Omissi
 from agentworld_core.ledger.pacing import BlockSizer, SlowLeaderDetector
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory, Round, WorldBlock
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.world.modules.execution import warm_up
+from agentworld_core.world.modules.loading import warm_up
 
 log = logging.getLogger(__name__)
 

@@ -50,7 +50,7 @@ from agentworld_core.messages import (
     WorldEvent,
 )
 from agentworld_core.world.modules.apply import read_artifact
-from agentworld_core.world.modules.execution import warm_up
+from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_node.ledger.action_counts import ActionCounts

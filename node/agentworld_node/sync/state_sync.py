@@ -27,7 +27,7 @@ from agentworld_core.ledger.genesis import chain_from_snapshot
 from agentworld_core.ledger.validate import check_alone, check_links
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock
-from agentworld_core.world.modules.execution import warm_up
+from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_node.ledger.blocks import results_of
 from agentworld_node.ledger.ledger import Ledger

@@ -17,7 +17,7 @@ from agentworld_core.consensus.compact_proposals import ProposalOffer
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.messages import BlockBundle, ProposalBody, Receipt
-from agentworld_core.world.modules.apply import last_beat
+from agentworld_core.world.modules.module_table import last_beat
 from agentworld_node.ledger.ledger import Ledger
 from tests.simulation.history import History, Mark
 from tests.simulation.kernel import Violation

@@ -18,7 +18,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import Blocks, Round
 from agentworld_core.world.modules import execution
 from agentworld_core.world.modules.apply import read_artifact, split_artifact
-from agentworld_core.world.modules.execution import warm_up
+from agentworld_core.world.modules.loading import warm_up
 from agentworld_core.world.modules.sandbox import SandboxFault, SandboxMissing
 from agentworld_core.world.modules.state_records import ModuleStateRecord, read_manifest
 from agentworld_core.world.state import StateDraft, read_meta

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from agentworld_core.world.modules.apply import ModuleTable, read_artifact
+from agentworld_core.world.modules.apply import read_artifact
+from agentworld_core.world.modules.module_table import ModuleTable
 from agentworld_core.world.modules.sandbox import sections_of
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree

@@ -7,8 +7,8 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import field
 
 from agentworld_core.dataclass import dataclass
-from agentworld_core.world.modules.apply import Called, ModuleTable
 from agentworld_core.world.modules.manifest import ModuleManifest, Rule, glob_fuel
+from agentworld_core.world.modules.module_table import Called, ModuleTable
 from agentworld_core.world.modules.output import Trigger
 
 # A module can emit a new kind with every event, so the routes of a step need a limit.

@@ -20,8 +20,8 @@ from agentworld_core.ids import check_id
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.fork_state import state_of
 from agentworld_core.planning.topology import NEW_WORLD
-from agentworld_core.world.modules.apply import open_table
 from agentworld_core.world.modules.genesis_modules import with_new_version
+from agentworld_core.world.modules.module_table import open_table
 from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
 from agentworld_node.cli.commands.up import small_world
 from agentworld_node.cli.commands.verify import (

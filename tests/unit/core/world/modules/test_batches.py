@@ -15,9 +15,8 @@ from agentworld_core.codec import decode_value, encode, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import EventSegment, ReceiptList
 from agentworld_core.world.kernel import StepResult, replay_events
-from agentworld_core.world.modules import execution
-from agentworld_core.world.modules import execution as batches
-from agentworld_core.world.modules.execution import Window
+from agentworld_core.world.modules import batching, execution
+from agentworld_core.world.modules.batching import Window
 from agentworld_core.world.modules.manifest import ModuleLimits, parse_manifest
 from agentworld_core.world.modules.output import Trigger, split_answers
 from agentworld_core.world.modules.sandbox import CallFailed, ModuleCall
@@ -303,12 +302,12 @@ def _takes_what_is_next(window: Window, _trigger: Any, _state: bytes) -> int:
 
 
 def _forgets_the_state(window: Window, trigger: Any, _state: bytes) -> int | None:
-    return window._at if batches._same(window._triggers[window._at], trigger) else None
+    return window._at if batching._same(window._triggers[window._at], trigger) else None
 
 
 def _skips_in_a_reducer(window: Window, trigger: Any, _state: bytes) -> int | None:
     rest = range(window._at, len(window._answers))
-    return next((at for at in rest if batches._same(window._triggers[at], trigger)), None)
+    return next((at for at in rest if batching._same(window._triggers[at], trigger)), None)
 
 
 @pytest.mark.slow

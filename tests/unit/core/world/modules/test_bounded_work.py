@@ -14,8 +14,8 @@ from agentworld_core.errors import Unsupported
 from agentworld_core.ledger.deadline import Clock, Deadline, DeadlineExceeded, TimedSandbox
 from agentworld_core.world.kernel import step
 from agentworld_core.world.modules import execution
-from agentworld_core.world.modules.apply import ModuleTable, open_table
 from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
+from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import EarlyAnswer, ModuleCall

@@ -11,8 +11,7 @@ from agentworld_core.errors import Unsupported
 from agentworld_core.hashing import EMPTY_HASH
 from agentworld_core.messages import EventSegment
 from agentworld_core.world.kernel import StepInput, replay_events, step
-from agentworld_core.world.modules import execution
-from agentworld_core.world.modules import execution as loading
+from agentworld_core.world.modules import execution, loading
 from agentworld_core.world.modules.manifest import POST_ACTION
 from agentworld_core.world.modules.sandbox import SandboxFault, SandboxMissing
 from agentworld_core.world.modules.state_records import EffectCount, ModuleStateRecord, read_manifest
