@@ -13,8 +13,7 @@ from typing import Any, overload
 from agentworld_client import keys
 from agentworld_client.agent_keys import kept
 from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreachable, OutcomeUnknown
-from agentworld_client.events import Event as Event  # noqa: PLC0414 - programs take it from here
-from agentworld_client.events import EventFilter
+from agentworld_client.events import Event, EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_client.transport import SHORTEST_PAUSE
@@ -27,6 +26,8 @@ from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_C
 from agentworld_core.world.events import MESSAGE_SENT
 from agentworld_core.world.modules.apply import AGENT_LEFT
 from agentworld_core.world.state import AgentCount, AgentRecord, newcomers
+
+__all__ = ["DEFAULT_GATEWAY", "ConnectedAgent", "Event", "Message", "commit", "connect", "connected"]
 
 DEFAULT_GATEWAY = "http://127.0.0.1:8080"
 

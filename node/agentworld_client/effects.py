@@ -11,10 +11,8 @@ from typing import Any
 
 from agentworld_client.agent import ConnectedAgent, commit
 from agentworld_client.audit.history import fetch_events
-from agentworld_client.errors import ActionNotTaken as ActionNotTaken  # noqa: PLC0414 - programs catch it from here
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record
-from agentworld_client.governance import read_value as read_value  # noqa: PLC0414 - programs import it from here
 from agentworld_client.submit import Agent
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass

@@ -13,10 +13,27 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from agentworld_client.startup import Startup
-from agentworld_client.util.redaction import without_credentials as without_credentials  # noqa: PLC0414 - public here
+from agentworld_client.util.redaction import without_credentials
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, TimedOut
 from agentworld_core.ledger.difference import Difference
 from agentworld_core.messages import ActionEnvelope
+
+__all__ = [
+    "ActionNotTaken",
+    "GatewayError",
+    "GatewayUnreachable",
+    "OutcomeUnknown",
+    "VerificationFailed",
+    "checked_addresses",
+    "is_address",
+    "no_gateway",
+    "nonsense",
+    "refusal",
+    "retry_after_header_ms",
+    "retry_after_ms",
+    "unreachable",
+    "without_credentials",
+]
 
 
 class GatewayError(AgentWorldError):

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import (
-    AsyncGenerator,
-    Mapping,
-)
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from typing import Any
 from urllib.parse import quote
@@ -23,22 +20,10 @@ from agentworld_client.errors import (
     without_credentials,
 )
 from agentworld_client.events import EVERYTHING, EventFilter
-from agentworld_client.transport import (
-    LONGEST_PAUSE,
-    SHORTEST_PAUSE,
-    HttpTransport,
-    log,
-    read_body,
-)
+from agentworld_client.transport import LONGEST_PAUSE, SHORTEST_PAUSE, HttpTransport, log, read_body
 from agentworld_core.codec import encode
-from agentworld_core.errors import (
-    AgentWorldError,
-    NotAvailable,
-    WrongWorld,
-)
-from agentworld_core.messages import (
-    Genesis,
-)
+from agentworld_core.errors import AgentWorldError, NotAvailable, WrongWorld
+from agentworld_core.messages import Genesis
 
 RESTART_SECONDS = 300.0
 """How long a stream of events waits for a world that restarts."""

@@ -15,6 +15,18 @@ from agentworld_core.world.modules.apply import MODULE_EMITTED, MODULE_STATE_UPD
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import KindIndex
 
+__all__ = [
+    "EVERYTHING",
+    "Event",
+    "EventFilter",
+    "EventKeys",
+    "actors_of",
+    "concerned",
+    "index_of",
+    "module_state",
+    "rows_of",
+]
+
 
 @dataclass(frozen=True)
 class Event:

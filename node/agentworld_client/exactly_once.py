@@ -9,32 +9,14 @@ own later action came first, the refusal stands: the new one would follow what i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import (
-    Awaitable,
-    Callable,
-    Iterable,
-    Mapping,
-    Sequence,
-)
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from agentworld_client.errors import (
-    GatewayError,
-    GatewayUnreachable,
-    retry_after_ms,
-)
-from agentworld_client.transport import (
-    SHORTEST_PAUSE,
-)
+from agentworld_client.errors import GatewayError, GatewayUnreachable, retry_after_ms
+from agentworld_client.transport import SHORTEST_PAUSE
 from agentworld_core.codec import Value
-from agentworld_core.errors import (
-    AgentWorldError,
-    NonceUsed,
-    ReceiptPruned,
-)
-from agentworld_core.messages import (
-    ActionEnvelope,
-)
+from agentworld_core.errors import AgentWorldError, NonceUsed, ReceiptPruned
+from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.state import NONCES_GROW, NonceWindow, RulesRecord
 

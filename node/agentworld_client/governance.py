@@ -16,7 +16,6 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
 from agentworld_core.codec import Value
-from agentworld_core.codec import decode_value as decode_value  # noqa: PLC0414 - programs import it from here
 from agentworld_core.errors import InvalidField, NotFound, TimedOut
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope

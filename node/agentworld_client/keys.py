@@ -11,6 +11,8 @@ from agentworld_client.util.files import write_whole
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
 
+__all__ = ["generate", "load", "save"]
+
 
 def generate() -> Ed25519Signer:
     """Returns the signer of a new key, drawn from the system's randomness."""

@@ -7,6 +7,8 @@ from typing import Protocol
 from agentworld_core.dataclass import dataclass
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 
+__all__ = ["Tip", "WorldSource"]
+
 
 @dataclass(frozen=True)
 class Tip:

@@ -16,6 +16,8 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.state import NONCE_WINDOW, NonceWindow
 
+__all__ = ["SUBMIT_BYTES", "SUBMIT_CHUNK", "Agent", "submit_all"]
+
 SUBMIT_CHUNK = 256
 SUBMIT_BYTES = 1_000_000
 """Of the actions in a request. Proxies such as nginx take 1 MiB with all that is around them, unless told otherwise."""

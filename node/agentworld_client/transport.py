@@ -10,9 +10,7 @@ import logging
 import math
 import random
 import re
-from collections.abc import (
-    Mapping,
-)
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 
 import aiohttp
@@ -26,9 +24,7 @@ from agentworld_client.errors import (
     refusal,
     unreachable,
 )
-from agentworld_core.errors import (
-    Paused,
-)
+from agentworld_core.errors import Paused
 
 # Programs configure this logger by the name of the public module.
 log = logging.getLogger("agentworld_client.gateway")

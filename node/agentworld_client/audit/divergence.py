@@ -12,14 +12,10 @@ from collections.abc import Callable
 from itertools import zip_longest
 from typing import Any
 
-from agentworld_client.audit.checkpoint import chain_before as chain_before  # noqa: PLC0414 - programs import it from here
 from agentworld_client.audit.history import chain_at
-from agentworld_client.audit.history import walk as walk  # noqa: PLC0414 - programs import it from here
-from agentworld_client.audit.verifier import BUNDLE_LIMIT as BUNDLE_LIMIT  # noqa: PLC0414 - programs import it from here
 from agentworld_client.audit.verifier import Results, compare_results, find_difference
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
-from agentworld_core.codec import decode as decode  # noqa: PLC0414 - programs import it from here
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable, StateMismatch
 from agentworld_core.ledger.block import block_hash_of
@@ -31,9 +27,6 @@ from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.validate import replay_bundle
 from agentworld_core.messages import BlockBundle, WorldBlock
-from agentworld_core.messages import Receipt as Receipt  # noqa: PLC0414 - programs import it from here
-from agentworld_core.messages import ReceiptList as ReceiptList  # noqa: PLC0414 - programs import it from here
-from agentworld_core.messages import WorldEvent as WorldEvent  # noqa: PLC0414 - programs import it from here
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxFault
 
 SIDES = ("one says", "the other says")

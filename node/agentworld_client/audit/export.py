@@ -33,6 +33,8 @@ from agentworld_core.messages import BlockBundle
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 
+__all__ = ["ExportReport", "export"]
+
 
 @dataclass(frozen=True, kw_only=True)
 class ExportReport:

@@ -41,6 +41,8 @@ from agentworld_core.world.modules.governance import GOVERNANCE_KINDS
 from agentworld_core.world.modules.parsing import check_size, kind_matches
 from agentworld_core.world.payloads import refusal
 
+__all__ = ["INSTRUCTIONS", "LONGEST_CALL", "SEAL_SECONDS", "WorldServer", "log", "serving", "tools_of"]
+
 log = logging.getLogger(__name__)
 
 LONGEST_CALL = 55
