@@ -135,7 +135,6 @@ def parse_changes(value: Value) -> ChangeSet:
     if not given:
         raise InvalidField("must change something", field="changes")
     lists = {name: take_list(given.get(name, []), f"changes.{name}", most=MAX_MODULES) for name in _LISTS}
-    new_version = given.get("new_version")
     return ChangeSet(
         register=_in_order("register", lists, _registration),
         upgrade=_in_order("upgrade", lists, _upgrade),
@@ -143,11 +142,13 @@ def parse_changes(value: Value) -> ChangeSet:
         deactivate=_in_order("deactivate", lists, _withdrawal),
         rollback=_in_order("rollback", lists, _withdrawal),
         patch=parse_patch(given.get("patch", []), "changes.patch"),
-        new_version=None
-        if new_version is None
-        else take_number(new_version, "changes.new_version", least=1, most=2**63 - 1),
+        new_version=_new_version(given.get("new_version")),
         document=given,
     )
+
+
+def _new_version(value: Value) -> int | None:
+    return None if value is None else take_number(value, "changes.new_version", least=1, most=2**63 - 1)
 
 
 def _in_order(name: str, lists: dict[str, list[Value]], read: Callable[[Value, str], _T]) -> tuple[_T, ...]:
@@ -369,7 +370,8 @@ class Shadow:
             if (item.module_id, item.version) not in new:
                 self._check_known(item.module_id, item.version, place)
             before = self.draft.record(ActiveRecord, item.module_id)
-            active += before is None
+            if before is None:
+                active += 1
             started.append(item.module_id)
             self.effects.append(_activation_text(item, before))
         for gone in self.changes.deactivate:
@@ -404,7 +406,11 @@ class Shadow:
         state = f"its state of before height {before.tick}" if before.state else "no state"
         state += f", and {changed} rows as they were then" if changed else ""
         self.effects.append(f"rolls {item.module_id} back from {now} to {before.version or 'none'}, with {state}")
-        return bool(before.version) - (active is not None)
+        if before.version and active is None:
+            return 1
+        if not before.version and active is not None:
+            return -1
+        return 0
 
     def _check_known(self, module_id: str, version: str, place: str) -> None:
         """Notes when a version of earlier is not registered, or has made room for the code of others."""

@@ -17,6 +17,7 @@ from agentworld_core.world.payloads import TYPES, fits, meaning
 SUFFIX = ".description.json"
 """The description of ``lake.wasm`` is ``lake.description.json``."""
 
+_CUSTOM_SECTION_ID = 0
 _TEXT, _MAP, _NAMES = {"type": "string"}, {"type": "object"}, {"type": "array", "items": {"type": "string"}}
 _PARTS = {"about": _TEXT, "actions": _MAP, "events": _MAP, "rows": _NAMES}
 _OF_PAYLOAD = {
@@ -48,11 +49,13 @@ def take_payload(value: Value, field: str) -> dict[str, Any]:
 
 def _check_field(value: Value, field: str) -> None:
     name = value.get("type") if isinstance(value, dict) else None
-    name = name[0] if isinstance(name, list) and name[1:] == ["null"] else name
+    if isinstance(name, list) and name[1:] == ["null"]:
+        name = name[0]
     words = dict[str, Any](_OF_FIELD)
     if isinstance(name, str) and name in TYPES:
         words |= {limit: {"type": "integer"} for limit in TYPES[name][2:4] if limit}
-        words |= {_INNER[name]: _MAP} if name in _INNER else {}
+        if name in _INNER:
+            words[_INNER[name]] = _MAP
     elif isinstance(value, dict) and "type" in value:
         remedy = f'use {", ".join(TYPES)}, or such as ["string", "null"]'
         raise InvalidField("no payload has this type", field=f"{field}.type", value=value["type"], remedy=remedy)
@@ -121,4 +124,5 @@ def described(code: bytes, manifest: dict[str, Any], text: bytes, *, file: str) 
 def _section(content: bytes) -> bytes:
     """Returns the custom section; its size is written in five bytes, as WebAssembly allows."""
     body = bytes([len(DESCRIPTION)]) + DESCRIPTION + content
-    return bytes([0, *(len(body) >> shift & 127 | 128 for shift in range(0, 28, 7)), 0]) + body
+    padded_size = [(len(body) >> shift) & 0x7F | 0x80 for shift in range(0, 28, 7)] + [0]
+    return bytes([_CUSTOM_SECTION_ID, *padded_size]) + body

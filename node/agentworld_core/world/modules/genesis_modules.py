@@ -142,7 +142,8 @@ def next_version(version: str) -> str:
 def _put_artifacts(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
     for artifact, code in {content_id(module.code): module.code for module in modules}.items():  # some may share one
         known = draft.record(ArtifactRecord, artifact)
-        for piece in split_artifact(code)[0 if known is None else known.received :]:
+        received = 0 if known is None else known.received
+        for piece in split_artifact(code)[received:]:
             _apply(draft, ARTIFACT_PUT, piece)
 
 

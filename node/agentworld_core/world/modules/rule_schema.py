@@ -121,9 +121,8 @@ class Signatures:
         if isinstance(said, ast.BinOp) and "None" in (ast.unparse(said.left), ast.unparse(said.right)):
             return _or_none(self._type(said.left if ast.unparse(said.right) == "None" else said.right))
         name = ast.unparse(said).partition("[")[0].removeprefix("typing.")
-        within = said.slice if isinstance(said, ast.Subscript) else None
         schema: dict[str, Any] = {}
-        match name, within.elts if isinstance(within, ast.Tuple) else [within] if within else []:
+        match name, _type_arguments(said):
             case "Any", []:
                 pass
             case _, [] if name in _NAMES:
@@ -168,6 +167,13 @@ class Signatures:
             return ast.literal_eval(said)
         except ValueError:
             raise ValueError(f"{ast.unparse(said)} must be written out") from None
+
+
+def _type_arguments(annotation: ast.expr) -> list[ast.expr]:
+    """Return the expressions in the brackets of an annotation, such as ``str`` and ``int`` for ``dict[str, int]``."""
+    if not isinstance(annotation, ast.Subscript):
+        return []
+    return annotation.slice.elts if isinstance(annotation.slice, ast.Tuple) else [annotation.slice]
 
 
 def _or_none(schema: dict[str, Any]) -> dict[str, Any]:

@@ -82,5 +82,6 @@ class CallsInARow:
         if not answers:
             return None
         self._size, self._used = min(2 * self._size, MOST), 1
-        self._waiting = [*zip(actions, answers, strict=False)][:0:-1]
+        self._waiting = list(zip(actions[1:], answers[1:], strict=False))
+        self._waiting.reverse()
         return answers[0]
