@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from agentworld_node import metrics
-from agentworld_operator import app
+from agentworld_operator import monitoring
 
 
 def sections() -> dict[str, str]:
     """Returns the generated sections of the page by name."""
-    return {"metrics of nodes": _list(metrics.METRICS), "metrics of the operator": _list(app.METRICS)}
+    return {"metrics of nodes": _list(metrics.METRICS), "metrics of the operator": _list(monitoring.METRICS)}
 
 
 def _list(described: Mapping[str, tuple[Any, ...]]) -> str:

@@ -17,14 +17,14 @@ from grafana_foundation_sdk.models.dashboard import Dashboard
 
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_node import metrics
-from agentworld_operator import app
+from agentworld_operator import monitoring
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, NAME, Helm, Render, of_kind, only, read
 
 ALERTS = CHART / "files" / "alerts.yaml"
 DASHBOARD = CHART / "files" / "dashboard.json"
 ON_REQUEST = ("ServiceMonitor", "PodMonitor", "PrometheusRule", "ConfigMap")
-KNOWN = {*metrics.METRICS, *app.METRICS, re.sub(r"\W", "_", WORLD_LABEL)}
+KNOWN = {*metrics.METRICS, *monitoring.METRICS, re.sub(r"\W", "_", WORLD_LABEL)}
 
 
 def expressions() -> Iterator[tuple[str, str]]:

@@ -242,9 +242,12 @@ def _routes() -> Forms:
 def _metrics() -> Forms:
     """Yields each metric of nodes and of the operator with its type."""
     from agentworld_node import metrics
-    from agentworld_operator import app
 
-    for table in (getattr(metrics, "METRICS", None) or metrics._HELP, getattr(app, "METRICS", {})):
+    try:
+        operator = importlib.import_module("agentworld_operator.monitoring")
+    except ModuleNotFoundError:  # a release that has the metrics in the operator's main module
+        operator = importlib.import_module("agentworld_operator.app")
+    for table in (getattr(metrics, "METRICS", None) or metrics._HELP, getattr(operator, "METRICS", {})):
         yield from ((name, kind) for name, (kind, *_) in table.items())
 
 

@@ -11,12 +11,13 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from agentworld_core.errors import InvalidField
 from agentworld_operator import app
-from agentworld_operator.app import build_app
 from agentworld_operator.controller import Controller, WorldKey, _Ended
 from agentworld_operator.errors import KubernetesError
+from agentworld_operator.monitoring import build_app
 from agentworld_operator.plan.pods import Image
 from agentworld_operator.reconcile.world import Outcome
 from agentworld_operator.settings import Settings, settings_from
+from agentworld_operator.watches import watch_registry, watch_settings
 from tests.scraping import scraped
 from tests.unit.operator.harness import Harness, running
 
@@ -229,11 +230,11 @@ async def test_probes_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_kopf_only_watches() -> None:
-    registry = app.watch_registry(controller(Harness()).on_event)
+    registry = watch_registry(controller(Harness()).on_event)
     assert len(list(registry._watching.get_all_handlers())) == 10
     assert not list(registry._changing.get_all_handlers())
     assert not list(registry._spawning.get_all_handlers())
-    settings = app.watch_settings()
+    settings = watch_settings()
     assert isinstance(settings, kopf.OperatorSettings)
     assert settings.posting.enabled is False
     assert settings.persistence.finalizer.startswith("agentworld.dev/")

@@ -11,13 +11,14 @@ from typing import Any
 import kopf
 import pytest
 
-from agentworld_operator import app, controller
+from agentworld_operator import controller
 from agentworld_operator.controller import Controller, WorldKey
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.leadership import LEASE
 from agentworld_operator.reconcile.world import Outcome
 from agentworld_operator.resources.objects import MANAGER, WORLD_UID
 from agentworld_operator.settings import Settings
+from agentworld_operator.watches import watch_settings
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.node.running import eventually
 from tests.unit.operator.harness import Harness, running
@@ -147,7 +148,7 @@ async def test_a_quick_retry_of_a_failed_list_is_no_evidence_against_a_watch() -
 
 def test_a_malformed_annotation_does_not_hide_an_object_from_the_watch() -> None:
     body = kopf.Body({"metadata": {"annotations": {"agentworld.dev/last-handled-configuration": "{"}}})
-    assert app.watch_settings().persistence.diffbase_storage.fetch(body=body) is None
+    assert watch_settings().persistence.diffbase_storage.fetch(body=body) is None
 
 
 async def test_hanging_worlds_do_not_occupy_all_workers(reconciled: list[str]) -> None:

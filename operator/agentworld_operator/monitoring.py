@@ -1,0 +1,121 @@
+"""HTTP endpoints of the operator: liveness and readiness probes, and Prometheus metrics."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+from aiohttp import web
+from prometheus_client import generate_latest
+from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
+from prometheus_client.metrics_core import Metric
+
+from agentworld_operator.controller import Controller
+
+Series = list[tuple[dict[str, str], float]]
+
+METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None]] = {
+    "agentworld_operator_worlds": ("gauge", "Worlds that this operator manages", lambda it: it.worlds),
+    "agentworld_operator_degraded": (
+        "gauge",
+        "1 for each World that is invalid or has the condition Degraded, by world and reason",
+        lambda it: [({"world": world, "reason": reason}, 1) for world, reason in sorted(it.troubles.items())],
+    ),
+    "agentworld_operator_revocations_unconfirmed": (
+        "gauge",
+        "Revoked keys that some node has not confirmed",
+        lambda it: it.unconfirmed,
+    ),
+    "agentworld_operator_outdated": (
+        "gauge",
+        "Validators, and Deployments of gateways and observers, that have yet to follow a change, by world",
+        lambda it: [({"world": world}, count) for world, count in sorted(it.outdated.items())],
+    ),
+    "agentworld_operator_events_total": (
+        "counter",
+        "Events of Worlds, by reason: ValidatorReplaced, KeyRotated, KeyRevoked and others",
+        lambda it: [({"reason": reason}, count) for reason, count in sorted(it.happened.items())],
+    ),
+    "agentworld_operator_namespaces": ("gauge", "Namespaces that this operator manages", lambda it: it.leadership.held),
+    "agentworld_operator_namespaces_left": (
+        "gauge",
+        "Namespaces that another operator manages although this one watches them too",
+        lambda it: it.leadership.left,
+    ),
+    "agentworld_operator_namespace_unavailable": (
+        "gauge",
+        "1 for each namespace that the operator cannot list or take the Lease of, by watched_namespace",
+        lambda it: [({"watched_namespace": namespace}, 1) for namespace in it.unavailable_namespaces],
+    ),
+    "agentworld_operator_queue_depth": (
+        "gauge",
+        "Worlds that wait for a reconcile or are in one",
+        lambda it: it.queue.depth(),
+    ),
+    "agentworld_operator_queue_age_seconds": (
+        "gauge",
+        "Delay of the reconcile that is most overdue",
+        lambda it: it.queue.age(),
+    ),
+    "agentworld_operator_reconciles_total": ("counter", "Reconciles that succeeded", lambda it: it.queue.done),
+    "agentworld_operator_reconcile_failures_total": ("counter", "Reconciles that failed", lambda it: it.queue.failed),
+    "agentworld_operator_watch_events_total": ("counter", "Watch events received", lambda it: it.watch_events),
+    "agentworld_operator_deaf_watches": (
+        "gauge",
+        "Kinds of resources whose watch has missed changes",
+        lambda it: len(it.deaf_kinds),
+    ),
+    "agentworld_operator_node_polls_total": (
+        "counter",
+        "Rounds in which all nodes were asked for their status",
+        lambda it: it.polls,
+    ),
+    "agentworld_operator_api_requests_total": ("counter", "Requests to the API server, by verb", None),
+}
+"""Type, help text and source of every metric; the one without a source is counted by the client of the API server."""
+
+
+def build_app(controller: Controller, requests: Counter[str]) -> web.Application:
+    """Returns the application that serves probes and metrics.
+
+    ``/livez`` answers 503 with the reason when only a restart helps, ``/readyz`` until the operator does its work.
+    """
+
+    async def livez(_request: web.Request) -> web.Response:
+        return _verdict(controller.failure())
+
+    async def readyz(_request: web.Request) -> web.Response:
+        return _verdict(controller.failure() or controller.not_ready())
+
+    async def metrics(_request: web.Request) -> web.Response:
+        page = generate_latest(OperatorMetrics(controller, requests))
+        return web.Response(body=page, headers={"Content-Type": CONTENT_TYPE_PLAIN_0_0_4})
+
+    app = web.Application()
+    app.add_routes([web.get("/livez", livez), web.get("/readyz", readyz), web.get("/metrics", metrics)])
+    return app
+
+
+class OperatorMetrics:
+    """Prometheus collector of the operator, which reads everything when it is scraped."""
+
+    def __init__(self, controller: Controller, requests: Counter[str]):
+        self._controller = controller
+        self._requests = requests
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields every metric, in the order of the table."""
+        for name, (kind, text, read) in METRICS.items():
+            metric = Metric(name.removesuffix("_total"), text, kind)
+            if read is None:
+                for verb, count in sorted(self._requests.items()):
+                    metric.add_sample(name, {"verb": verb}, count)
+            else:
+                found = read(self._controller)
+                for labels, value in found if isinstance(found, list) else [({}, found)]:
+                    metric.add_sample(name, labels, value)
+            yield metric
+
+
+def _verdict(problem: str | None) -> web.Response:
+    return web.Response(text=f"{problem or 'ok'}\n", status=503 if problem else 200)
