@@ -14,7 +14,8 @@ from typing import Any
 from agentworld_client.util.clock import parse_time, timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, listing, true
-from agentworld_control.health import STALLED_MS, ObservedWorld
+from agentworld_control.health_checks import STALLED_MS
+from agentworld_control.observed import ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.membership.parties import parties

@@ -19,8 +19,8 @@ from agentworld_client.status import NodeStatus, height_to_have, reached_height
 from agentworld_client.util.clock import monotonic_ms, unix_ms
 from agentworld_control import conditions as reasons
 from agentworld_control.backend import SignedDocuments
-from agentworld_control.health import ObservedWorld
 from agentworld_control.membership import MembershipResult, Observation, reconcile_membership
+from agentworld_control.observed import ObservedWorld
 from agentworld_control.restore.key_backup import seal, strip_to_manifest
 from agentworld_control.signature_collector import (
     create_genesis,

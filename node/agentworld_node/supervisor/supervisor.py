@@ -23,7 +23,8 @@ from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import SystemRefused, explained
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import serialize_conditions, true
-from agentworld_control.health import check_manifests, describe_unknown_keys, mark_unobserved
+from agentworld_control.health import mark_unobserved
+from agentworld_control.health_checks import check_manifests, describe_unknown_keys
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import MembershipKey, World

@@ -8,7 +8,7 @@ from typing import Any
 
 from agentworld_client.status import CONTINUE_AT, Head, NodeStatus, StorageSummary, have_all, reached_height
 from agentworld_control import conditions as reasons
-from agentworld_control.health import ObservedWorld
+from agentworld_control.observed import ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.fields import as_manifest

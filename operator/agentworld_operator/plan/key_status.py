@@ -10,7 +10,7 @@ from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import FALSE, TRUE, Condition, false, true, unknown
 from agentworld_control.deadlines import keep_deadline
-from agentworld_control.health import STALLED_MS, describe_unknown_keys
+from agentworld_control.health_checks import STALLED_MS, describe_unknown_keys
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges

@@ -10,7 +10,8 @@ from agentworld_client.status import SYNCING, NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, Condition, false, true, unknown
-from agentworld_control.health import STALLED_MS, mark_unobserved
+from agentworld_control.health import mark_unobserved
+from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import offender_of, phase_name
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST

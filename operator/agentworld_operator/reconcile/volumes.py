@@ -8,7 +8,7 @@ from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_control import conditions as reasons
 from agentworld_control.deadlines import keep_deadline
-from agentworld_control.health import STALLED_MS
+from agentworld_control.health_checks import STALLED_MS
 from agentworld_core.dataclass import dataclass
 from agentworld_core.planning.topology import VALIDATOR_LABEL, NodePlan
 from agentworld_operator.errors import KubernetesError

@@ -11,8 +11,10 @@ import pytest
 
 from agentworld_client.status import IN_SYNC, Epoch, Head, MemberRevocations, NodeStatus, Reconciliation
 from agentworld_control.conditions import Condition, serialize_conditions, true
-from agentworld_control.health import STALLED_MS, ObservedWorld, evaluate_health, merge_findings
+from agentworld_control.health import evaluate_health, merge_findings
+from agentworld_control.health_checks import STALLED_MS
 from agentworld_control.membership import MembershipResult, Refusal
+from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.errors import InvalidField, StateMismatch
 from agentworld_core.membership.directory import DirectoryChanges

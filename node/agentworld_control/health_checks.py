@@ -1,0 +1,479 @@
+"""The individual health checks of a world."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable, Iterator, Sequence
+
+from agentworld_client import clock_skew
+from agentworld_client.status import (
+    have_all,
+    progress_of,
+)
+from agentworld_client.util.clock import parse_time, timestamp
+from agentworld_client.util.text import listing
+from agentworld_control import conditions as reasons
+from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditions, false, true, unknown
+from agentworld_control.genesis_mismatch import describe_mismatch
+from agentworld_control.observed import ObservedWorld
+from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
+from agentworld_core.membership.directory import is_quorum, quorum_weight, total_weight, usable_governance
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import key_names, parties, party_of, risks
+from agentworld_core.membership.rotation import RefusedChange, is_at_rest
+from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
+from agentworld_core.planning.immutable_fields import fixed_modules, not_effective, without_effect
+from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES, TOO_MANY_LEAVING
+from agentworld_core.planning.topology import Topology
+from agentworld_core.world.modules.capacity import size_warning
+from agentworld_core.world.modules.state_records import APPROVED, PROPOSED
+
+STALLED_MS = 300_000
+"""A wait that makes no progress for this long is reported, such as for a node to confirm a revocation."""
+
+
+_HAD_QUORUM = (
+    reasons.AS_EXPECTED,
+    reasons.RESTARTING,
+    reasons.QUORUM_LOST,
+    reasons.BLOCKS_LOST,
+    # From mark_unobserved.
+    reasons.INVALID_SPEC,
+    reasons.SUPERVISOR_FAILED,
+    reasons.RECONCILE_FAILED,
+)
+"""Reasons of QuorumAvailable once enough validators could vote."""
+
+_STATE_LIMIT_FIELD = "spec.genesis.maxStateBytes"
+
+
+def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Condition]:
+    """Yields what follows from manifests alone, and people may not have expected."""
+    world = topology.world
+    if topology.problems:
+        yield false(reasons.READY, reasons.INVALID_SPEC, f"{_joined(topology.problems)}. What runs is left as it is")
+    if world.spec.paused:
+        yield true(reasons.PAUSED, reasons.PAUSED, "nothing is changed until spec.paused is false; the nodes run on")
+    if topology.warnings:
+        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, _joined(topology.warnings))
+    fixed = without_effect(world, genesis.parameters) if genesis else []
+    if genesis and not topology.party and fixed_modules(world.spec.genesis, genesis.modules):
+        fixed.append("spec.genesis.modules")
+    if genesis and not topology.party and bool(world.spec.genesis.state) != bool(split_modules(genesis.modules)[1]):
+        fixed.append("spec.genesis.state")
+    paths = not_effective(world)
+    paths += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
+    overruled = listing(topology.overruled, limit=20)
+    says = []
+    if _STATE_LIMIT_FIELD in fixed:
+        fixed.remove(_STATE_LIMIT_FIELD)
+        says.append(f"{_STATE_LIMIT_FIELD} applies only to a new world, use `agentworld proposal state-limit`")
+    says += [f"fixed by the genesis, make another World to change them: {listing(fixed, limit=20)}"] if fixed else []
+    says += [f"accepted, but without effect yet: {listing(paths, limit=20)}"] if paths else []
+    says += [f"spec.validators.template of the World says otherwise: {overruled}"] if topology.overruled else []
+    if says:
+        yield false(reasons.FIELDS_EFFECTIVE, reasons.NOT_YET_EFFECTIVE, f"{_joined(says)}. Remove what has no effect")
+
+
+def check_genesis(now: ObservedWorld, found: Sequence[Condition]) -> Iterator[Condition]:
+    """Yields the genesis. Before there is one, whatever keeps it from being made keeps all else from going on."""
+    if now.genesis_hash:
+        yield true(reasons.INITIALIZED, message=f"genesis {now.genesis_hash}")
+        return
+    busy = true(reasons.PROGRESSING, reasons.STARTING, "keys and genesis are being made")
+    why = next((item for item in found if item.type in (reasons.INITIALIZED, reasons.DEGRADED)), busy)
+    yield from (false(kind, why.reason, why.message) for kind in (reasons.READY, reasons.INITIALIZED))
+    is_busy = why.reason == reasons.STARTING
+    yield dataclasses.replace(why, type=reasons.PROGRESSING, status=TRUE if is_busy else FALSE)
+
+
+def find_faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
+    """Yields reason and message of what is wrong with blocks, keys and members."""
+    if mismatch := describe_mismatch(now.statuses.values(), is_party=bool(now.topology.party)):
+        yield reasons.GENESIS_MISMATCH, mismatch
+    if lost := _lost_blocks(now):
+        yield reasons.BLOCKS_LOST, lost
+    problems = [f"{name}: {problem}" for name, problem in sorted(now.wrong_keys.items())]
+    problems += [f"{name}: {problem}" for name, item in sorted(now.statuses.items()) for problem in item.key_problems]
+    if problems:
+        yield reasons.INVALID_KEY, _joined(problems)
+    if beat_problems := sorted({item.beat_problem for item in now.statuses.values() if item.beat_problem}):
+        yield reasons.BEAT_POSTPONED, f"{beat_problems[0]}. World time stands still, but actions are committed"
+    newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
+    if newest is not None and (warning := size_warning(newest.state_bytes, newest.state_limit_bytes)):
+        yield reasons.STATE_NEARLY_FULL, warning
+    if now.refusal is not None and now.refusal.reason != OLDER_NODES:
+        says = f"{listing(now.refusal.names)} {now.refusal.what}: {now.refusal.message}"
+        remedy = f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
+        reason = reasons.REMOVAL_REFUSED if now.refusal.is_removal else reasons.CHANGE_REFUSED
+        yield reason, f"{says}{remedy if _goes_on_without(now, now.refusal) else ''}"
+    members = now.directory.members if now.directory is not None else ()
+    # A key that no directory trusts any more does no harm, while the proof stays for ever.
+    counting = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
+    for validator, party, key_id in counting:
+        if (validator, key_id) in now.double_votes:
+            says = f"{validator} has signed two different votes with the key {key_id}, which still counts"
+            remedy = "revoke it (spec.revoked of its MembershipKey) and find out who else holds it"
+            if validator in now.membership.elsewhere:
+                remove = f"agentworld governance prepare remove {party or validator}"
+                remedy = f"have those who run it revoke it, or throw them out: `{remove}`"
+            yield reasons.EQUIVOCATION, f"{says}: {remedy}; `agentworld evidence list` shows the proof"
+
+
+def _goes_on_without(now: ObservedWorld, refusal: RefusedChange) -> bool:
+    """True when those who stay could go on at once without those who leave, and have all blocks."""
+    if now.directory is None or refusal.reason != TOO_MANY_LEAVING:
+        return False
+    staying = tuple(member for member in now.directory.members if member.member_id not in refusal.names)
+    answers = [now.statuses[node.name] for node in now.topology.members if node.name in now.statuses]
+    return have_all(dataclasses.replace(now.directory, members=staying), answers)
+
+
+def find_unavailable_validators(now: ObservedWorld, before: StoredConditions) -> Iterator[tuple[str, str]]:
+    """Yields who cannot vote, once enough validators could.
+
+    Who is restarted on purpose is no trouble as such, and does not end one that was there before.
+    """
+    has_run = before.get(reasons.QUORUM_AVAILABLE, {}).get("reason") in _HAD_QUORUM
+    # While no node answers, the directory is not known, and every validator counts as a member.
+    members = [node for node in now.topology.members if now.directory is None or now.is_member(node)]
+    available = now.available
+    away = [node for node in members if node.node_id not in available and not now.is_suspended(node)]
+    is_trouble = before.get(reasons.DEGRADED, {}).get("reason") == reasons.NODES_NOT_READY or any(
+        not now.is_away_by_plan(node.name) for node in away
+    )
+    if has_run and away and is_trouble:
+        names = [node.name if node.name in now.statuses else now.describe_silent(node) for node in away]
+        yield reasons.NODES_NOT_READY, f"cannot vote now: {listing(names)}. The status of each Validator says why"
+
+
+def check_quorum(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+    """Yield QuorumAvailable as False if the world cannot commit blocks."""
+    kind = reasons.QUORUM_AVAILABLE
+    if now.topology.world.spec.hibernated:
+        yield _hibernated(kind)
+        return
+    reason = _why_no_quorum(now, str(before.get(kind, {}).get("reason")))
+    if now.directory is None:
+        yield false(kind, reason, f"no node answers; {_SEE_VALIDATORS}")
+        return
+    if lost := _lost_blocks(now):
+        yield false(kind, reasons.BLOCKS_LOST, lost)
+        return
+    able = now.available
+    weight = sum(member.weight for member in now.directory.members if member.member_id in able)
+    needed, total = quorum_weight(now.directory), total_weight(now.directory)
+    if weight < needed:
+        answering = [status.node_id for status in now.statuses.values()]
+        others = [item for status in now.statuses.values() for item in status.members if item.connected]
+        answering += [item.node_id for item in others if item.node_id in now.membership.elsewhere]
+        unable = [member.member_id for member in now.directory.members if member.member_id not in able]
+        away = [name for name in unable if name not in answering]
+        # Who runs may only be waiting for the others, so the message does not name it among them.
+        parts = {"away": away, "not able to yet": [name for name in unable if name not in away]}
+        who = "; ".join(f"{what}: {listing(names)}" for what, names in parts.items() if names)
+        says = f"{weight} of {total} votes can be given and {needed} are needed; {who}"
+        yield false(kind, reason, f"{says}. No block is committed until they do; {_loss(now)}")
+
+
+def check_remote_members(now: ObservedWorld) -> Iterator[Condition]:
+    """Yields what the members that others run mean for the world. Of their nodes nothing else is known here."""
+    if now.membership.in_force is None:
+        return
+    if away := now.others_away:
+        says = f"others run these members, which are away or behind: {listing(away)}. Ask them to bring them back"
+        yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, says)
+    if found := _joined(risks(now.membership.in_force)):
+        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, found)
+
+
+def check_fault_tolerance(now: ObservedWorld, quorum: Sequence[Condition]) -> Iterator[Condition]:
+    """Yield that the validators which are away have used up the fault tolerance. A planned restart does not count."""
+    if now.directory is None or now.topology.world.spec.hibernated:
+        return
+    if quorum:
+        yield dataclasses.replace(quorum[0], type=reasons.FAULT_TOLERANT)
+        return
+    restarting = [node.node_id for node in now.validators if node.name in now.restarting and not now.is_suspended(node)]
+    counted = {*now.present, *restarting}
+    away = [member.member_id for member in now.directory.members if member.member_id not in counted]
+    weights = [member.weight for member in now.directory.members if member.member_id in counted]
+    if away and sum(weights) - max(weights, default=0) < quorum_weight(now.directory):
+        message = f"without {listing(away)}, the world stops if one more validator fails"
+        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, message)
+
+
+def check_clocks(now: ObservedWorld) -> Iterator[Condition]:
+    """Yield the wrong clocks. Those of other parties cost fault tolerance, but are not this World's to fix."""
+    skews: dict[str, clock_skew.ClockSkew] = {}
+    for _, status in sorted(now.statuses.items()):
+        for skew in status.clock_skews:
+            if skew.node_id not in skews or skew.node_id == status.node_id:
+                skews[skew.node_id] = skew
+    elsewhere = now.membership.elsewhere
+    own = [now.describe_own_skew(skew) for name, skew in sorted(skews.items()) if name not in elsewhere]
+    others = [skew.describe() for name, skew in sorted(skews.items()) if name in elsewhere]
+    if own:
+        yield true(reasons.DEGRADED, CLOCKS_DIFFER, _joined([*dict.fromkeys(own), clock_skew.REMEDY]))
+    if others:
+        yield false(reasons.FAULT_TOLERANT, CLOCKS_DIFFER, _joined([*others, clock_skew.REMEDY]))
+
+
+def check_proposals(now: ObservedWorld) -> Iterator[Condition]:
+    """Yield the open proposals of a shared world with their next step. Nothing else tells a party about them."""
+    newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
+    if not now.topology.party or newest is None or now.directory is None:
+        return
+    party_of_key = key_names(now.directory)
+    governing = {key.key_id: party_of_key.get(key.key_id, key.key_id) for key in usable_governance(now.directory)}
+    sentences = []
+    for proposal in newest.open_proposals:
+        number = proposal.number
+        missing = sorted(party for key_id, party in governing.items() if key_id not in proposal.key_ids)
+        if proposal.state == PROPOSED:
+            step = f"has not been shadowed. Next: `{now.how_to_govern('shadow', number)}`"
+        elif proposal.state == APPROVED:
+            step = f"is approved. Next: `{now.how_to_govern('apply', number)}`"
+        elif now.topology.party in missing:
+            commands = f"`agentworld proposal show {number}`, then `{now.how_to_govern('approve', number)}`"
+            step = f"waits for the approval of this party. Next: {commands}"
+        else:
+            needed = max(1, now.directory.governance_threshold - (len(governing) - len(missing)))
+            step = f"waits for the approval of {needed} of {listing(missing)}. This party has signed it"
+        sentences.append(f"proposal {number} {step}")
+    if sentences and now.topology.party in governing.values():
+        yield false(reasons.PROGRESSING, reasons.PROPOSAL_OPEN, _joined(sentences))
+
+
+def check_reachability(now: ObservedWorld) -> Iterator[Condition]:
+    """Yield Unknown for the conditions that would otherwise be True only because no validator reports a fault."""
+    if any(node.name in now.statuses for node in now.validators) and now.directory is not None:
+        return
+    for kind in (reasons.REVOCATIONS_CONVERGED, reasons.ALERTS_DELIVERED, reasons.FAULT_TOLERANT):
+        if now.topology.world.spec.hibernated:
+            yield dataclasses.replace(_hibernated(kind), status=reasons.UNKNOWN)
+        else:
+            yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
+
+
+def _why_no_quorum(now: ObservedWorld, before: str) -> str:
+    """Returns the reason for a missing quorum; a world of few validators lacks it whenever one is restarted."""
+    if before not in _HAD_QUORUM:
+        return reasons.STARTING
+    away = [node.name for node in now.topology.members if not (now.can_vote(node) or now.is_suspended(node))]
+    away += [name for name in now.others_away if name not in now.available]
+    is_planned = before in (reasons.AS_EXPECTED, reasons.RESTARTING) and all(map(now.is_away_by_plan, away))
+    return reasons.RESTARTING if is_planned else reasons.QUORUM_LOST
+
+
+def _loss(now: ObservedWorld) -> str:
+    """Returns what a world that stands still has lost: nothing but keys can be, and without them it stands for ever."""
+    names = [node.name for node in now.validators if node.key in now.membership.lost and not now.can_vote(node)]
+    return f"restore the lost keys of {listing(names)} as {reasons.INVALID_KEY} says" if names else "nothing is lost"
+
+
+def _lost_blocks(now: ObservedWorld) -> str:
+    """Returns what to do when no node has the newest blocks that are known of; empty while one has, or may have."""
+    left = max((status.head.height for status in now.statuses.values()), default=0)
+    if left >= now.reached or now.directory is None:
+        return ""
+    answering = [status.node_id for status in now.statuses.values()]
+    short = [member for member in now.directory.members if member.member_id in answering]
+    if not is_quorum(now.directory, answering):
+        return ""  # they could not decide anything, and the others may only be starting
+    which = f"the blocks from {left + 1} to {now.reached}" if left else f"their blocks, up to {now.reached} at least"
+    says = f"have lost {which}; they wait, and do not make others in their place"
+    if any(status.regaining for status in now.statuses.values()):
+        return f"all nodes {says}. The blocks come back from the bucket, up to {left} so far: there is nothing to do"
+    away = [node.name for node in now.validators if node.name not in now.statuses]
+    who = listing([member.member_id for member in short]) if away else "all nodes"
+    steps = [f"Bring back {listing(away)}, which may have them"] if away else []
+    steps.append(f"{'else ' if away else 'To go on, '}{now.how_to_restore()}")
+    if left and not away:
+        steps.append(f"or go on from block {left} without what was committed after it: {now.how_to_continue(left)}")
+    return f"{who} {says}. {'; '.join(steps)}"
+
+
+def check_ready(now: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
+    """Yields why clients cannot use the world."""
+    yield from (dataclasses.replace(item, type=reasons.READY) for item in quorum)
+    if now.topology.world.spec.gateway.replicas and not now.serves_clients:
+        yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet: clients cannot reach the world")
+
+
+def check_progressing(now: ObservedWorld) -> Iterator[Condition]:
+    """Yields what is under way with members, keys and nodes."""
+    kind, pending = reasons.PROGRESSING, now.membership.pending
+    if now.unsigned:
+        yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, now.unsigned))
+    if pending is not None:
+        yield true(kind, reasons.DIRECTORY_PENDING, _on_its_way(pending))
+    if now.refusal is not None and now.refusal.reason == OLDER_NODES:
+        yield true(kind, reasons.UPGRADE_PENDING, now.refusal.message)
+    leaving = [node.name for node in now.validators if node.leaving and now.is_member(node)]
+    if leaving and now.refusal is None:
+        yield true(kind, reasons.LEAVING, f"they leave the list of members, then their nodes stop: {listing(leaving)}")
+    joining = [node.name for node in now.topology.members if now.directory and not now.is_member(node)]
+    if now.directory and now.topology.party and now.topology.party not in parties(now.directory):
+        says = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
+        if any(key_id in now.membership.history.owners for key_id in now.membership.active.values()):
+            says = "the others have removed this party, which only follows the world. To come back, send one its card"
+        yield true(kind, reasons.NOT_ADMITTED, f"{says}, for `agentworld governance prepare admit`")
+    elif joining:
+        yield true(kind, reasons.JOINING, f"syncing before they vote: {listing(joining)}")
+    starting = [node.name for node in now.topology.members if not now.is_suspended(node) and not now.is_ready(node)]
+    if starting:
+        yield true(kind, reasons.STARTING, f"not ready yet: {listing(starting)}")
+    rotations = now.membership.plan.rotations if now.membership.plan else {}
+    # The end of an overlap comes by itself.
+    rotating = [name for name, rotation in rotations.items() if not is_at_rest(rotation.step)]
+    if rotating:
+        yield true(kind, reasons.ROTATION, f"keys under way: {listing(rotating)}")
+
+
+def check_moving(now: ObservedWorld) -> Iterator[Condition]:
+    """Yield Moving as False if the world is stalled or hibernated, or as Unknown if no validator can tell."""
+    kind = reasons.MOVING
+    verdict = progress_of(now.statuses.values(), now.directory)
+    if now.topology.world.spec.hibernated:
+        yield _hibernated(kind)
+    elif verdict is None:
+        yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
+    elif verdict.stalled:
+        # Whether it is idle or busy changes with every action, and is no matter for a condition.
+        remedy = f"`{now.how_to_ask_for_votes()}` shows more; {_loss(now)}"
+        yield false(kind, verdict.state, f"{verdict.message}. {remedy}")
+    elif verdict.state in (reasons.STARTING, CATCHING_UP):
+        yield unknown(kind, reasons.STARTING, "no validator has caught up, so none knows whether a block is due")
+
+
+def check_directory(now: ObservedWorld) -> Iterator[Condition]:
+    """Yield the reasons why not all nodes use the latest membership directory."""
+    kind, pending = reasons.DIRECTORY_CONVERGED, now.membership.pending
+    if now.directory is None:
+        yield unknown(kind, reasons.NODES_UNREACHABLE, f"no node answers; {_SEE_VALIDATORS}")
+        return
+    refused = now.membership.refused_directory
+    if refused is not None:
+        way = f"no node takes the next directory: {refused.node}" if refused.node else "no next directory can be signed"
+        yield false(kind, reasons.DIRECTORY_REFUSED, f"{way}: {refused.error}")
+    waiting = [draft for draft in now.unsigned if draft.document == pending]
+    if waiting:
+        yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, waiting))
+    if pending is not None:
+        yield false(kind, reasons.DIRECTORY_PENDING, _on_its_way(pending))
+    behind = now.behind_directory()
+    if behind:
+        says = f"the newest list of members (epoch {now.directory.epoch}) has not reached {listing(behind)} yet"
+        yield false(kind, reasons.NODES_PENDING, f"{says}; they fetch it by themselves")
+
+
+def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+    """Yield the reasons why a requested revocation is not yet active on all nodes."""
+    kind, plan = reasons.REVOCATIONS_CONVERGED, now.membership.revocations
+    if plan.refused:
+        says = _joined(f"key {key_id} is not revoked: {why}" for key_id, why in plan.refused.items())
+        yield false(kind, reasons.REVOCATION_REFUSED, says)
+    if plan.replace_first:
+        says = f"replaced before they are revoked, to keep the quorum: {listing(plan.replace_first)}"
+        yield false(kind, reasons.REPLACED_FIRST, says)
+    refusals = sorted((key_id, item.node, str(item.error)) for key_id, item in now.membership.refused_revocations)
+    if refusals:
+        says = _joined(f"{node} refuses the revocation of {key_id}: {why}" for key_id, node, why in refusals)
+        yield false(kind, reasons.KEY_REFUSED, says)
+    waiting = [draft for draft in now.unsigned if isinstance(draft.document, Revocation)]
+    if waiting:
+        yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, waiting))
+    if not waiting:
+        yield from _unsigned_revocations(now)
+    found = now.differing()
+    differing = {name: f"{name} ({item.state} since {timestamp(item.since_ms)})" for name, item in found.items()}
+    pending = dict.fromkeys(name for key_id in now.membership.statements for name in now.unconfirmed(key_id))
+    if pending:
+        names = listing([differing.get(name, name) for name in pending])
+        says = f"not confirmed by {names}; they refuse the keys before they speak again"
+        known = before.get(kind, {})
+        since = parse_time(str(known.get("lastTransitionTime"))) if known.get("status") == FALSE else None
+        if since is not None and now.now_ms - since >= STALLED_MS:
+            yield false(kind, reasons.REVOCATION_STALLED, f"{says}. Bring these nodes back, or remove them")
+        else:
+            yield false(kind, reasons.NODES_PENDING, says)
+    # Of who is silent, its other conditions tell: nothing is revoked that it could have missed.
+    others = [differing[name] for name, item in found.items() if item.state != "silent"]
+    if others:
+        says = f"not the same keys are revoked at {listing(others)}"
+        remedy = "They take over by themselves what they lack; if it lasts, read their logs"
+        yield false(kind, reasons.NODES_DIVERGED, f"{says}. {remedy}")
+    if plan.unknown:
+        yield true(kind, reasons.UNKNOWN_KEY, describe_unknown_keys(plan.unknown))
+
+
+def _unsigned_revocations(now: ObservedWorld) -> Iterator[Condition]:
+    """Yield the entries of ``spec.revoked`` that have not been signed yet, and so have reached no node."""
+    plan, spec = now.membership.revocations, now.topology.world.spec
+    listed = [entry.key_id for entry in now.directory.revoked] if now.directory else []
+    handled = {*now.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
+    key_ids = [entry.key_id for key in now.topology.keys for entry in key.spec.revoked if entry.key_id not in handled]
+    if not key_ids:
+        return
+    if spec.paused or spec.hibernated:
+        cause = f"spec.{'paused' if spec.paused else 'hibernated'} is set"
+    elif now.membership.in_force is None:
+        cause = "no node is in sync"
+    else:
+        cause = "the revocation has not been signed; if this lasts, see Degraded"
+    message = f"not revoked yet: {listing(key_ids)}, because {cause}"
+    yield false(reasons.REVOCATIONS_CONVERGED, reasons.REVOCATION_PENDING, message)
+
+
+def describe_unknown_keys(key_ids: Sequence[str]) -> str:
+    """Returns what a person should know who has revoked keys that the world does not have."""
+    says = f"no key of this world has such an id, so it revokes nothing: {listing(key_ids)}"
+    return f"{says}. `agentworld keys list` shows the ids"
+
+
+def check_alerts(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+    """Yield AlertsDelivered as False if a sink's secret is missing or alerts have become dead letters."""
+    if now.missing_secrets:
+        says = f"{_joined(now.missing_secrets)}. The alerts wait, and go out once it is there"
+        yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, says)
+    # Letters that are sent again are no dead ones until that has failed too.
+    was_growing = before.get(reasons.ALERTS_DELIVERED, {}).get("reason") == reasons.DEAD_LETTERS_GROWING
+    late = [name for name, (dead, pending) in now.dead_letters.items() if dead or (was_growing and pending)]
+    if late:
+        # Not in the words of the sinks, which may change with every try, and the condition with them.
+        refusing = sorted({name for item in now.statuses.values() for name in item.alerts.refusing})
+        why = f" to {listing(refusing)}" if refusing else ""
+        says = f"alerts of {listing(late)} could not be delivered{why}, and are kept as dead letters"
+        remedy = "`agentworld alerts list` and `dead-letters list` say why"
+        yield false(reasons.ALERTS_DELIVERED, reasons.DEAD_LETTERS_GROWING, f"{says}; {remedy}")
+
+
+# Words that stand in several conditions
+
+_SEE_VALIDATORS = "the status of each Validator says why"
+
+
+def _joined(parts: Iterable[object]) -> str:
+    return "; ".join(str(part) for part in parts)
+
+
+def _hibernated(kind: str) -> Condition:
+    says = "all nodes are stopped and their data is kept; set spec.hibernated to false to go on"
+    return false(kind, reasons.HIBERNATED, says)
+
+
+def _on_its_way(pending: Directory) -> str:
+    return f"the next list of members (epoch {pending.epoch}: {pending.reason}) is signed, and in force in a few blocks"
+
+
+def _unsigned(now: ObservedWorld, drafts: Sequence[Draft]) -> str:
+    """Returns which documents wait, who has to sign them, and by which command."""
+    says = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
+    if not drafts[0].is_shared:  # all are to be signed, and the command is too long to repeat
+        return f"{_joined(says)}. Next: {now.how_to_sign(drafts[0])}"
+    own = now.membership.active.values()
+    for at, draft in enumerate(drafts):
+        is_signed = any(item.key_id in own for item in draft.document.signatures)
+        says[at] += ". This party has signed it" if is_signed else f". Next: {now.how_to_sign(draft)}"
+    return _joined(says)
