@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentworld_client.util.clock import timestamp
-from agentworld_client.util.text import listing as listing  # noqa: PLC0414 - a released name
 from agentworld_core.dataclass import dataclass
 
 TRUE, FALSE, UNKNOWN = "True", "False", "Unknown"

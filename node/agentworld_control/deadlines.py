@@ -12,8 +12,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.util.clock import parse_time, timestamp
+from agentworld_client.util.text import listing
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import FALSE, TRUE, Condition, listing, true
+from agentworld_control.conditions import FALSE, TRUE, Condition, true
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.dataclass import dataclass

@@ -27,17 +27,12 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, in_step
 from agentworld_client.util.clock import parse_time
 from agentworld_control.backend import Backend, SignedDocuments
-from agentworld_control.backend import key_reuse_error as key_reuse_error  # noqa: PLC0414 - programs import these from here
 from agentworld_control.signature_collector import (
     PartySignatureCollector,
     SignatureCollector,
     governance_names,
     governance_signers,
 )
-from agentworld_control.signature_collector import create_genesis as create_genesis  # noqa: PLC0414
-from agentworld_control.signature_collector import draft_of_genesis as draft_of_genesis  # noqa: PLC0414
-from agentworld_control.signature_collector import merge_stored_signatures as merge_stored_signatures  # noqa: PLC0414
-from agentworld_control.signature_collector import sign_for_governance as sign_for_governance  # noqa: PLC0414
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.membership.cosigning import Cosigner, History
@@ -57,7 +52,6 @@ from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation
 from agentworld_core.membership.rotation import NodeReport, Rotation, Wait
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
-from agentworld_core.messages import GenesisModule as GenesisModule  # noqa: PLC0414
 from agentworld_core.planning.membership import (
     FORCE_REVOKE,
     SIGNED_AT_ONCE,
@@ -74,8 +68,6 @@ from agentworld_core.planning.membership import (
     plan_revocations,
 )
 from agentworld_core.planning.topology import Topology
-from agentworld_core.signing import Ed25519Signer as Ed25519Signer  # noqa: PLC0414
-from agentworld_core.signing import add_signature as add_signature  # noqa: PLC0414
 from agentworld_core.signing import signed_bytes, verify_bytes
 
 log = logging.getLogger(__name__)

@@ -12,7 +12,6 @@ from typing import Any
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.text import listing
 from agentworld_control.restore.key_backup import DecryptedBackup, KeyBackup, decrypt_backup
-from agentworld_control.restore.key_backup import unseal as unseal  # noqa: PLC0414 - programs import it from here
 from agentworld_control.restore.unsigned_backup import select_listed_keys
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
