@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from agentworld_core.errors import HashMismatch
-from agentworld_core.world.modules.apply import open_table, read_artifact
+from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.manifest import ModuleManifest
+from agentworld_core.world.modules.module_table import open_table
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, SandboxFault
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
