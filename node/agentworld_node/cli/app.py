@@ -11,26 +11,24 @@ from __future__ import annotations
 
 import functools
 import inspect
-import os
-import shlex
 import sys
 from collections.abc import Callable
 from enum import Enum
 from importlib import import_module
-from pathlib import Path
 from typing import Annotated, Any, TypeVar, get_args
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
 from agentworld_client.util.redaction import redact_urls
-from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat, NotAvailable, TimedOut
-from agentworld_core.ids import check_hash
+from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from agentworld_node.cli.error_handler import guarded
-from agentworld_node.cli.local_worlds import DATA_VARIABLE, explain_silence
-from agentworld_node.cli.registry import MODULES, SECTIONS, Output, print_json, print_line
+from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.local_worlds import explain_silence
+from agentworld_node.cli.options import OutputOption
+from agentworld_node.cli.registry import MODULES, SECTIONS
+from agentworld_node.cli.release import checked_version, print_version
 
 FAILED, USAGE, NO_ANSWER, NOT_VERIFIED, INTERRUPTED = 1, 2, 3, 4, 130
 
@@ -38,11 +36,6 @@ _EPILOG = (
     "Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 no answer or too late, 4 verification failed,"
     " 130 interrupted. AGENTWORLD_GATEWAY sets the default of --gateway, AGENTWORLD_DEBUG=1 shows tracebacks."
 )
-
-
-def typed_hash(text: str, *, field: str) -> str:
-    """Returns the content id that a person typed or pasted, or raises InvalidField."""
-    return check_hash(text.strip().lower(), field=field)
 
 
 class Command(TyperCommand):
@@ -97,9 +90,7 @@ class Commands(Group):
 
     def __init__(self, *, commands: Any = None, **settings: Any):
         listed = {
-            name: TyperCommand(name, help=summary)
-            for section in SECTIONS.values()
-            for name, (_, summary) in section.items()
+            name: TyperCommand(name, help=summary) for section in SECTIONS.values() for name, summary in section.items()
         }
         super().__init__(commands={**listed, **(commands or {})}, **settings)
 
@@ -108,7 +99,7 @@ class Commands(Group):
         name = args[0]
         if name in MODULES:
             try:
-                import_module(f"agentworld_node.cli.{MODULES[name]}")
+                import_module(MODULES[name])
             except KeyboardInterrupt:
                 raise typer.Exit(INTERRUPTED) from None
             self.commands[name] = typer.main.get_group(app).commands[name]
@@ -119,7 +110,7 @@ class Commands(Group):
         width = max(map(len, MODULES))
         for title, section in SECTIONS.items():
             with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in section.items()])
+                formatter.write_dl([(name.ljust(width), summary) for name, summary in section.items()])
 
 
 app = typer.Typer(
@@ -132,48 +123,7 @@ app = typer.Typer(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
 )
 
-Gateway = Annotated[
-    str,
-    typer.Option(
-        "--gateway",
-        "-g",
-        envvar="AGENTWORLD_GATEWAY",
-        metavar="URL",
-        help="Address of a gateway, or of several, with commas between.",
-    ),
-]
-Node = Annotated[
-    str | None, typer.Option("--node", help="A node by its id, in a world that runs on this machine; else --gateway.")
-]
-OutputOption = Annotated[
-    Output, typer.Option("--output", "-o", metavar="table|json", show_default=False, help="For people, or programs.")
-]
-DEFAULT_GATEWAY = "http://127.0.0.1:8080"
-NODE_DATA = ("--node-data", "--data")
-"""The option for the data folder of a node; --data alone is the folder of a world."""
-AgentOption = Annotated[
-    str | None,
-    typer.Option("--agent", "-a", help="The agent that acts; default: one named after the key. Registered when new."),
-]
-Data = Annotated[
-    Path | None,
-    typer.Option(
-        "--data",
-        "-d",
-        metavar="FOLDER",
-        envvar=DATA_VARIABLE,
-        help="The folder of the world; default: ~/.local/share/agentworld/WORLD.",
-    ),
-]
-
 _Function = TypeVar("_Function", bound=Callable[..., Any])
-
-
-def typed(*words: object, gateway: str | None = None, key: Path | None = None) -> str:
-    """Returns a command to try next, as a shell takes it: with the gateway and key that this one had to be given."""
-    usual = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
-    options = [*(() if key is None else ("--key", key)), *(() if gateway in usual else ("--gateway", gateway))]
-    return shlex.join(["agentworld", *map(str, (*words, *options))])
 
 
 def command_group(name: str, summary: str, *, within: typer.Typer = app) -> typer.Typer:
@@ -250,32 +200,9 @@ def _name_value(parameter: inspect.Parameter) -> None:
         about[0].metavar = "NUMBER" if {int, float}.intersection(types) else parameter.name.strip("_").upper()
 
 
-@command(app)
-def version() -> Answer:
-    """Print the version."""
-    from importlib import metadata
-
-    _check_data_format()
-    number = metadata.version("agent-world")
-    return Answer({"version": number}, lambda: print_line(f"agentworld {number}"))
-
-
-def _check_data_format() -> None:
-    """Raise NewerFormat if this release cannot read the data format that the operator's canary pod requires."""
-    required = os.environ.get(REQUIRED_FORMAT_VARIABLE, "")
-    if not required:
-        return
-    if not required.isdecimal():
-        raise InvalidField("is not a number", field=REQUIRED_FORMAT_VARIABLE, value=required, remedy="unset it")
-    from agentworld_node.storage.world_file import FORMAT
-
-    if int(required) > FORMAT:
-        raise NewerFormat("the data directory", required, known=FORMAT, field=REQUIRED_FORMAT_VARIABLE)
-
-
 def _show_version(asked: bool) -> None:
     if asked:
-        version().show()
+        print_version(checked_version())
         raise typer.Exit
 
 
@@ -309,6 +236,8 @@ def _exit_code(error: AgentWorldError) -> int:
 def main(program: typer.Typer | None = None) -> None:
     """Runs a command line, or this one."""
     if sys.argv[1:] == ["version"]:
-        guarded(version().show)  # at once: typer takes longer to read the words than all the rest takes
+        # Fast path: typer would take longer to parse the command line than the command takes to run.
+        number = checked_version()
+        guarded(lambda: print_version(number))
     else:
         guarded(program or app)

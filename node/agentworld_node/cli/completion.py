@@ -15,7 +15,7 @@ from agentworld_client.description import actions_of, field_text
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.actions import PAYLOADS
-from agentworld_node.cli.app import DEFAULT_GATEWAY
+from agentworld_node.cli.options import DEFAULT_GATEWAY
 
 _SECONDS = 2.0
 _WORD, _OTHERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")

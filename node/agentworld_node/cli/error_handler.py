@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.cli.registry import Output
+from agentworld_node.cli.formats import Output
 from agentworld_node.util.interpreter import explain_import_error
 
 

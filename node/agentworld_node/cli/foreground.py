@@ -21,7 +21,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text_input import parse_json
 from agentworld_node.cli.error_handler import guarded
-from agentworld_node.cli.registry import Output
+from agentworld_node.cli.formats import Output
 from agentworld_node.storage.errors import HistoryMissing
 from agentworld_node.storage.startup_progress import StartupProgress
 from agentworld_node.util.input_files import read_file

@@ -14,8 +14,6 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.local_worlds import folder_behind
 from agentworld_node.supervisor.world_dir import WorldFolder
 
-NOT_NEEDED = "Not needed for a world that runs on this machine."
-
 
 async def latest_directory(gateway: str) -> Directory:
     """Returns the newest directory that a gateway knows."""

@@ -6,18 +6,15 @@ import base64
 import json
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from agentworld_client.errors import GatewayUnreachable
-from agentworld_client.status import StorageSummary
 from agentworld_client.util.clock import timestamp, unix_ms
 from agentworld_control import conditions as reasons
-from agentworld_control.conditions import TRUE
-from agentworld_control.health import is_expected
 from agentworld_core.errors import AgentWorldError, NotAvailable, NotFound, StateMismatch, TimedOut, Unauthorized
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.fields import read
@@ -28,17 +25,27 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.rollout import RESTARTED_AT, validators_wait
 from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.app import Answer, Group, OutputOption, command
-from agentworld_node.cli.commands.governance import ONE_GENESIS, write_draft
-from agentworld_node.cli.commands.restore import Bucket, Files, Height, Identity, Keys, NewKeys, lost_world
-from agentworld_node.cli.commands.submit import status_of
-from agentworld_node.cli.commands.verify import GenesisHash, Region
+from agentworld_node.cli.app import Answer, Group, command
+from agentworld_node.cli.bucket_restore import lost_world
+from agentworld_node.cli.draft_files import ONE_GENESIS, write_draft
+from agentworld_node.cli.formats import Output, print_line
 from agentworld_node.cli.kubectl import WORLDS, Kubectl
+from agentworld_node.cli.kubectl_status import conditions_of, has_pod_condition, is_pod_running, state_of
+from agentworld_node.cli.node_status import status_of
 from agentworld_node.cli.operator_liveness import why_unattended
-from agentworld_node.cli.registry import Output, print_line
+from agentworld_node.cli.options import (
+    Bucket,
+    GenesisHash,
+    Identity,
+    KeysDir,
+    NewKeys,
+    OutputOption,
+    Region,
+    RestoreFiles,
+    RestoreHeight,
+)
 from agentworld_node.cli.signing_prompt import confirm, with_own_names
 from agentworld_node.cli.world_view import print_world
-from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 from agentworld_node.util.input_files import read_file
 
 TRANSFER_SECONDS = 60.0
@@ -74,7 +81,9 @@ async def status(
     state = state_of(found, [item for item in members if item["spec"]["world"] == name], pods, unattended=unattended)
     # A node tells more of the moment; what the operator knows is there without one, too.
     try:
-        running = [pod for pod in pods if _pod_condition(pod, "Ready")] or [pod for pod in pods if _runs(pod)]
+        running = [pod for pod in pods if has_pod_condition(pod, "Ready")] or [
+            pod for pod in pods if is_pod_running(pod)
+        ]
         if not running:
             why = f"`{kubectl.typed(f'describe aw {name}')}` says why"
             raise NotAvailable("no node of the World runs", remedy=unattended or why)
@@ -125,7 +134,7 @@ def _transferred(kubectl: Kubectl, name: str) -> dict[str, Any]:
         if TRANSFER_TO not in (found["metadata"].get("annotations") or {}):
             return found
         if time.monotonic() >= deadline:
-            waits = [row["message"] for row in _conditions(found) if row["reason"] == reasons.WRITER_TRANSFER]
+            waits = [row["message"] for row in conditions_of(found) if row["reason"] == reasons.WRITER_TRANSFER]
             says = waits[0] if waits else "the operator has not taken it up"
             look = f"`{kubectl.typed(f'describe aw {name}')}` shows the outcome"
             raise TimedOut(f"the transfer still waits: {says}", remedy=why_unattended(kubectl) or look)
@@ -220,11 +229,11 @@ def _governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer
 @command(plugin)
 async def restore(
     bucket: Bucket = None,
-    filename: Files = None,
+    filename: RestoreFiles = None,
     identity: Identity = None,
-    keys: Keys = None,
+    keys: KeysDir = None,
     new_keys: NewKeys = False,
-    height: Height = None,
+    height: RestoreHeight = None,
     region: Region = "",
     genesis_hash: GenesisHash = None,
     namespace: Namespace = "",
@@ -295,145 +304,3 @@ def _named(line: str) -> tuple[str, str]:
 
 def _as_json(pod: str, text: str) -> str:
     return json.dumps({"pod": pod, "line": text})
-
-
-# What the operator says of a World, in the form in which a supervisor tells of a world on one machine.
-
-
-def state_of(
-    world: Mapping[str, Any],
-    members: Sequence[Mapping[str, Any]],
-    pods: Sequence[Mapping[str, Any]],
-    *,
-    unattended: str = "",
-) -> WorldState:
-    """Returns the state of a World from its resources, Validators and MembershipKeys, and its pods.
-
-    ``unattended`` says since when no operator has written any of it; the pods are always those of now.
-    """
-    status = world.get("status") or {}
-    head, sequencer, counts = (status.get(part) or {} for part in ("head", "sequencer", "validators"))
-    wrong = [row for row in _conditions(world) if not is_expected(row) and row["message"]]
-    said = dict.fromkeys(f"{row['reason']}: {row['message']}" for row in wrong if row["type"] == reasons.DEGRADED)
-    notes = dict.fromkeys(f"{row['reason']}: {row['message']}" for row in wrong)
-    by_name = {str(pod["metadata"]["name"]): pod for pod in pods}
-    validators = [item for item in members if item["kind"] == "Validator"]
-    followers = [pod for name, pod in by_name.items() if name not in [item["metadata"]["name"] for item in validators]]
-    nodes = [_validator(item, by_name.get(str(item["metadata"]["name"]))) for item in validators]
-    voting = [node.node_id for node in nodes if node.phase == "Voting"]
-    if unattended:
-        from_then = ". All but what runs is shown as it was then" if status else ""
-        said = {f"OperatorGone: {unattended}{from_then}": None, **said}
-    party = str(world["metadata"]["name"]) if "join" in world["spec"] else ""
-    ready = len(voting) if unattended else counts.get("ready") or 0
-    present, _, total = counts.get("votes", f"{ready}/{counts.get('desired') or 0}").partition("/")
-    return WorldState(
-        party=party,
-        others=tuple(_other_party(row) for row in status.get("parties") or () if row["name"] != party),
-        world=str(world["metadata"]["name"]),
-        world_id=str(world["spec"].get("worldId") or world["metadata"]["name"]),
-        genesis_hash=status.get("genesisHash", ""),
-        gateway=(status.get("endpoints") or {}).get("gateway", ""),
-        data="",
-        phase="Unknown" if unattended else status.get("phase") or "Pending",
-        height=head.get("height") or 0,
-        block_hash=head.get("blockHash", ""),
-        state_root=head.get("stateRoot", ""),
-        writer="" if unattended and sequencer.get("holder") not in voting else sequencer.get("holder", ""),
-        term=sequencer.get("term") or 0,
-        epoch=(status.get("directory") or {}).get("epoch") or 0,
-        voting=int(present),
-        members=int(total),
-        tolerates=counts.get("tolerates") or 0,
-        nodes=(
-            *nodes,
-            *(_follower(pod) for pod in followers),
-        ),
-        keys=tuple(_key(item) for item in members if item["kind"] == "MembershipKey"),
-        revocations=tuple(
-            RevocationState(
-                row["keyId"], row.get("reason", ""), row.get("appliedBy") or 0, tuple(row.get("pendingNodes") or ())
-            )
-            for row in status.get("revocations") or ()
-        ),
-        storage=StorageSummary(bucket_height=(status.get("storage") or {}).get("bucketHeight") or 0),
-        problems=tuple(said),
-        notes=tuple(note for note in notes if note not in said),
-        conditions=tuple(_conditions(world)),
-    )
-
-
-def _other_party(row: Mapping[str, Any]) -> MemberState:
-    """Returns the members of another party in one row, as the status has them."""
-    names, phase = ", ".join(row["members"]), "Voting" if row["present"] == row["weight"] else "Away"
-    seen = {"party": row["name"], "weight": row["weight"], "height": row["height"]}
-    return MemberState(node_id=names, phase=phase, address="", **seen)
-
-
-_NEEDS_POD = ("Starting", "Syncing", "Lagging", "Voting", "Serving")
-"""Phases of a Validator that are over once its pod is."""
-
-
-def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeState:
-    status, name = item.get("status") or {}, str(item["metadata"]["name"])
-    wrong = [row for row in _conditions(item) if row["type"] == reasons.DEGRADED and row["status"] == TRUE]
-    wrong += [row for row in _conditions(item) if row["type"] == reasons.READY and row["status"] != TRUE]
-    # The operator removes the phase while it does not poll the node.
-    phase = status.get("phase") or ("Unknown" if status.get("pod") else "Pending")
-    message = wrong[0]["message"] if wrong else ""
-    if phase in _NEEDS_POD and (pod is None or not _runs(pod)):
-        phase, message = "Stopped", "its pod does not run" if pod else "its pod is gone"
-    elif phase == "Voting" and pod is not None and not _pod_condition(pod, "Ready"):
-        phase, message = "Starting", message or "its pod is not ready"
-    return NodeState(
-        name=name,
-        node_id=item["spec"].get("validatorId") or name,
-        kind="validator",
-        phase=phase,
-        height=(status.get("head") or {}).get("height") or 0,
-        lag=status.get("lag") or 0,
-        epoch=status.get("directoryEpoch") or 0,
-        restarts=0 if pod is None else _restarts(pod),
-        message=message,
-    )
-
-
-def _follower(pod: Mapping[str, Any]) -> NodeState:
-    name = str(pod["metadata"]["name"])
-    kind = str(pod["metadata"]["labels"].get("app.kubernetes.io/component"))
-    phase = "Serving" if _pod_condition(pod, "Ready") else "Starting"
-    return NodeState(name=name, node_id=name, kind=kind, phase=phase, restarts=_restarts(pod))
-
-
-def _key(item: Mapping[str, Any]) -> MembershipKeyState:
-    status = item.get("status") or {}
-    rotating = [
-        row["message"] for row in _conditions(item) if row["type"] == reasons.ROTATING and row["status"] == TRUE
-    ]
-    return MembershipKeyState(
-        name=str(item["metadata"]["name"]),
-        purpose=item["spec"].get("purpose", ""),
-        validator=item["spec"].get("validator", ""),
-        active_key_id=status.get("activeKeyId", ""),
-        generations=tuple(
-            {"generation": row.get("generation"), "key_id": row["keyId"], "state": row.get("state", "")}
-            for row in status.get("keys") or ()
-        ),
-        waits_for=rotating[0] if rotating else "",
-    )
-
-
-def _conditions(item: Mapping[str, Any]) -> list[dict[str, Any]]:
-    return list((item.get("status") or {}).get("conditions") or ())
-
-
-def _pod_condition(pod: Mapping[str, Any], kind: str) -> bool:
-    return any(row["type"] == kind and row["status"] == TRUE for row in _conditions(pod))
-
-
-def _runs(pod: Mapping[str, Any]) -> bool:
-    return bool((pod.get("status") or {}).get("phase") == "Running")
-
-
-def _restarts(pod: Mapping[str, Any]) -> int:
-    return sum(int(row.get("restartCount") or 0) for row in (pod.get("status") or {}).get("containerStatuses") or ())

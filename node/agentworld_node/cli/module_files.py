@@ -6,9 +6,7 @@ import dataclasses
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any
-
-import typer
+from typing import Any
 
 from agentworld_client.governance import manifest_for
 from agentworld_core.dataclass import dataclass
@@ -22,13 +20,6 @@ from agentworld_node.util.input_files import read_file
 MANIFEST = "manifest.json"
 
 _IMPORTS = re.compile(rb"^\s*(?:from\s+(\w+)|import\s+([\w ,]+))", re.MULTILINE)
-
-Settings = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--set", metavar="NAME=VALUE", help="A parameter of rules in Python, such as TAX=20. May be repeated."
-    ),
-]
 
 
 @dataclass(frozen=True)

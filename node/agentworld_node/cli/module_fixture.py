@@ -13,7 +13,7 @@ from agentworld_core.world.modules.state_reader import READABLE, Reader
 from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.state import NearRecord, StateDraft
 from agentworld_core.world.tree import Tree
-from agentworld_node.cli.output import parse, render
+from agentworld_node.cli.json_values import parse, render
 from agentworld_node.util.input_files import read_file
 
 _FIELD = "--world"

@@ -14,17 +14,10 @@ from rich.text import Text
 
 from agentworld_client.util.clock import moment_text
 from agentworld_client.util.redaction import redact_urls
-from agentworld_core.codec import Value, decode_value, encode_value
-from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
+from agentworld_core.errors import AgentWorldError
 from agentworld_core.terminal import visible
-from agentworld_core.text_input import parse_json
-from agentworld_node.cli.registry import Output, print_json
+from agentworld_node.cli.formats import Output
 from agentworld_node.util.logs import PlainFormatter
-
-__all__ = [
-    "Output", "console", "errors", "moment", "print_error", "print_json", "print_pairs", "print_rows", "rows_text",
-    "value_text",
-]  # fmt: skip
 
 PIPE_WIDTH = 160
 """Columns where the output is not a terminal: enough for a hash and its name on one line."""
@@ -103,54 +96,10 @@ def _cell(value: object) -> Text:
     return value if isinstance(value, Text) else Text("-" if value is None else str(value))
 
 
-# JSON form of CBOR documents; byte strings become maps.
-#
-# ``{"$hex": "00ff"}`` is the bytes themselves, ``{"$cbor": ...}`` the bytes of the encoding of what stands in it.
-
-HEX = "$hex"
-CBOR = "$cbor"
-
-
-def parse(text: str | bytes, *, field: str) -> Value:
-    """Returns the value that a JSON document stands for; raises InvalidField for what has no deterministic encoding."""
-    document = parse_json(text, field=field)
-    try:
-        value = _from_json(document)
-        encode_value(value)
-    except (ValueError, RecursionError, MalformedEncoding) as error:
-        raise InvalidField(f"is not a JSON document that stands for a value: {error}", field=field) from None
-    return value
-
-
-def render(value: Value) -> Any:
-    """Returns the JSON form of a value; bytes that hold a list or a map stand as ``$cbor``, all others as ``$hex``."""
-    if isinstance(value, bytes):
-        try:
-            inner = decode_value(value)
-        except MalformedEncoding:
-            inner = None
-        return {CBOR: render(inner)} if isinstance(inner, list | dict) else {HEX: value.hex()}
-    if isinstance(value, list):
-        return [render(item) for item in value]
-    if isinstance(value, dict):
-        return {key: render(item) for key, item in value.items()}
-    return value
-
-
-def _from_json(value: Any) -> Value:
-    if isinstance(value, list):
-        return [_from_json(item) for item in value]
-    if isinstance(value, dict):
-        if value.keys() == {HEX}:
-            if not isinstance(value[HEX], str):
-                raise ValueError(f"{HEX} must be text")
-            return bytes.fromhex(value[HEX])
-        if value.keys() == {CBOR}:
-            return encode_value(_from_json(value[CBOR]))
-        return {key: _from_json(item) for key, item in value.items()}
-    return value  # type: ignore[no-any-return]
-
-
 def moment(milliseconds: int) -> str:
     """Returns a moment as people read it, ``-`` for never."""
     return moment_text(milliseconds) if milliseconds else "-"
+
+
+def brief_text(value: Any, limit: int = 66) -> str:
+    return value_text(value, limit=limit).replace("\n", r"\n")

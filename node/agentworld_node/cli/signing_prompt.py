@@ -23,9 +23,10 @@ from agentworld_core.membership.parties import address_scope_warnings, key_names
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
 from agentworld_core.terminal import printable
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands.directory import differences
+from agentworld_node.cli.directory_diff import diff_directories
+from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import local_worlds
-from agentworld_node.cli.output import Output, console, errors, print_rows, value_text
+from agentworld_node.cli.output import console, errors, print_rows, value_text
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 
@@ -126,7 +127,7 @@ def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | 
 
 def _directory_rows(before: Directory | None, after: Directory) -> list[list[str | None]]:
     """Return all differences, including the fields that ``agentworld directory diff`` leaves out."""
-    rows = [[item["what"], item["before"], item["after"]] for item in differences(before, after)]
+    rows = [[item["what"], item["before"], item["after"]] for item in diff_directories(before, after)]
     if before is None:
         return rows
     roles_before = {member.member_id: member.roles for member in before.members}

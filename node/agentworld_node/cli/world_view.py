@@ -16,7 +16,8 @@ from rich.markup import escape
 from rich.text import Text
 
 from agentworld_core.planning.node_config import PEERS_FILE
-from agentworld_node.cli.output import console, print_json, print_pairs, rows_text
+from agentworld_node.cli.formats import print_json
+from agentworld_node.cli.output import console, print_pairs, rows_text
 from agentworld_node.config_files import read_peers
 from agentworld_node.supervisor import interfaces
 from agentworld_node.supervisor.status import ANSWERING, WorldState, differences

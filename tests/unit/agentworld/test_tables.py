@@ -14,9 +14,6 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.columns import merge_columns
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import app
-from agentworld_node.cli.commands import verify
-
-__all__ = ["verify"]  # registers the command compare
 
 GARDEN = """from agentworld import emit, on, rows
 

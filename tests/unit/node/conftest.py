@@ -40,8 +40,8 @@ def commands_built_once() -> Iterator[None]:
 
     @functools.cache
     def whole(app: typer.Typer) -> TyperGroup:
-        for name in set(MODULES.values()):
-            import_module(f"agentworld_node.cli.{name}")
+        for name in MODULES.values():
+            import_module(name)
         return build(app)
 
     def get_group(app: typer.Typer) -> TyperGroup:

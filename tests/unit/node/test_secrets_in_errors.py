@@ -11,7 +11,8 @@ from typer.testing import CliRunner
 from agentworld_client.util.redaction import without_credentials
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import app
-from agentworld_node.cli.output import Output, print_error
+from agentworld_node.cli.formats import Output
+from agentworld_node.cli.output import print_error
 
 LINK = "https://127.0.0.1:1/invite/SECRET.fingerprint"
 WITH_PASSWORD = "http://ada:SECRET@127.0.0.1:1"

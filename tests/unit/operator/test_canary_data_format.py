@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.errors import NewerFormat
-from agentworld_node.cli.app import version
+from agentworld_node.cli.commands.version import version
 from agentworld_node.storage.world_file import FORMAT
 from tests.unit.operator.harness import running
 

@@ -12,7 +12,7 @@ from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules import sandbox as structure
 from agentworld_core.world.modules.sandbox import FAILURE_CODES, CallLimits, ModuleCall
-from agentworld_node.cli import output
+from agentworld_node.cli import json_values
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox.sandbox import MAX_FUEL
 from tests.unit.sandbox.wat import module, run
@@ -35,11 +35,11 @@ def test_the_counter_answers_as_the_guide_says(sandbox: WasmSandbox) -> None:
     call = ModuleCall(
         artifact=content_id(code),
         entry="reduce",
-        input=encode_value(output.parse(shown("input"), field="input")),
+        input=encode_value(json_values.parse(shown("input"), field="input")),
         limits=CallLimits(fuel=1_000_000, memory_bytes=2**20, output_bytes=4096),
     )
     result = sandbox.call(call)
-    assert output.render(decode_value(result.output)) == json.loads(shown("output"))
+    assert json_values.render(decode_value(result.output)) == json.loads(shown("output"))
     assert result.fuel_used == 19_144
 
 

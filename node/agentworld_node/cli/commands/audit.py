@@ -18,10 +18,10 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.genesis import genesis_hash as hash_of
 from agentworld_core.membership.audit import AuditChain, to_line
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, OutputOption, command, command_group
-from agentworld_node.cli.commands.verify import GenesisHash
-from agentworld_node.cli.output import Output, print_json, print_pairs, value_text
-from agentworld_node.cli.registry import print_line
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.formats import Output, print_json, print_line
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, OutputOption
+from agentworld_node.cli.output import print_pairs, value_text
 from agentworld_node.util.input_files import read_file
 
 PAGE = 256

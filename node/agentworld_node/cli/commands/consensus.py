@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
-import typer
 from rich.markup import escape
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import unix_ms
 from agentworld_core.consensus.status import IDLE
-from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
-from agentworld_core.signing import add_signature
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, Node, command, command_group
-from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers
+from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.local_worlds import node_url
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node
 from agentworld_node.cli.output import console, print_pairs, print_rows
 
 ANSWER_SECONDS = 5.0
@@ -118,48 +112,3 @@ def _vote(vote: Mapping[str, Any] | None) -> str:
     if vote is None:
         return "-"
     return "for none" if vote["block_hash"] is None else str(vote["block_hash"])
-
-
-# Command ``writer``: hand the lease to another validator.
-
-VALID_MS = 60_000
-
-writer_app = command_group("writer", "Choose the writer, which orders the actions.")
-
-
-@command(writer_app, "transfer")
-async def transfer(
-    to: Annotated[str, typer.Option("--to", help="The validator that is to be the writer, by its id.")],
-    key: Annotated[
-        list[Path] | None,
-        typer.Option(
-            "--key", "-k",
-            help=f"A governance key file; may be repeated. {NOT_NEEDED}",
-        ),
-    ] = None,
-    gateway: Gateway = DEFAULT_GATEWAY,
-) -> Answer:  # fmt: skip
-    """Hand the writer lease to a validator: no action is lost or doubled, and blocks go on at once.
-
-    It is refused when the validator is no member, not in touch with the writer, not ready, or behind.
-    """
-    async with GatewayClient(gateway, patience=0) as client:
-        check_has_lease((await client.genesis()).parameters)
-        directory, before = await client.directory(), await client.writer()
-        if before["holder_id"] == to:
-            says = f"{to} writes, term {before['term']}, as before"
-            return Answer({"from": to, **before, "took_ms": 0}, lambda: console.print(says))
-        request = WriterTransfer(
-            world_id=directory.world_id,
-            target_id=to,
-            term=before["term"],
-            expires_at_ms=unix_ms() + VALID_MS,
-            signatures=(),
-        )
-        for signer in governance_signers(key or [], gateway, directory):
-            request = add_signature(request, signer)
-        began = time.monotonic()
-        after = await client.transfer_writer(request)
-    done = {"from": before["holder_id"], **after, "took_ms": int((time.monotonic() - began) * 1000)}
-    moved = f"from {done['from']} in {done['took_ms']} ms"
-    return Answer(done, lambda: console.print(f"{done['holder_id']} writes, term {done['term']}, {moved}"))

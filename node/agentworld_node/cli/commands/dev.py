@@ -44,11 +44,9 @@ from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import ActiveRecord, ModuleStateRecord, RegistryRecord
 from agentworld_core.world.state import RULES
-from agentworld_node.cli.app import DEFAULT_GATEWAY, OutputOption, app, command, typed
-from agentworld_node.cli.commands.follow import is_failure, told, trouble_of
-from agentworld_node.cli.commands.share import Share, invite
-from agentworld_node.cli.commands.time import follow_keys
-from agentworld_node.cli.commands.up import clear_world, log_to, migration_notices, small_world
+from agentworld_node.cli.app import app, command
+from agentworld_node.cli.event_lines import is_failure, told, trouble_of
+from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.governance_keys import governance_signers
 from agentworld_node.cli.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.local_worlds import (
@@ -61,9 +59,15 @@ from agentworld_node.cli.local_worlds import (
     words_for,
 )
 from agentworld_node.cli.log_throttle import Repeats
-from agentworld_node.cli.module_files import ModuleFile, Settings, needed_files, parameters_of, read_module
-from agentworld_node.cli.output import Output, console, print_error, print_json
+from agentworld_node.cli.module_files import ModuleFile, needed_files, parameters_of, read_module
+from agentworld_node.cli.options import DEFAULT_GATEWAY, OutputOption, Settings, Share
+from agentworld_node.cli.output import console, print_error
 from agentworld_node.cli.script_hints import example_of, start_of
+from agentworld_node.cli.sharing import invite
+from agentworld_node.cli.suggestions import format_command
+from agentworld_node.cli.supervision import clear_world, log_to, migration_notices
+from agentworld_node.cli.time_keys import follow_keys
+from agentworld_node.cli.world_choice import small_world
 from agentworld_node.supervisor.file_watcher import Saves
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.manifests import Reading
@@ -342,7 +346,7 @@ class _Workshop:
             remedy = "to deactivate it, run dev again with --prune"
         else:
             words = ("module", "deactivate", module.module_id, "--reason", "unused")
-            remedy = f"to deactivate it: {typed(*words, gateway=self._gateway)}"
+            remedy = f"to deactivate it: {format_command(*words, gateway=self._gateway)}"
         message = f"{name} is still active, but was not built from these files; {remedy}"
         _say(self._output, {"other_module": document}, Text(message, "yellow" if module.from_dev else "dim"))
 
@@ -422,7 +426,7 @@ class _Workshop:
             return
         if is_first and (first := _example(module)) and first[0] not in self._suggested:
             self._suggested.add(first[0])
-            console.print(f"try it: {typed('submit', *first, gateway=self._gateway)}", markup=False)
+            console.print(f"try it: {format_command('submit', *first, gateway=self._gateway)}", markup=False)
 
     async def _report_kept_state(self, source: _Source, module: ModuleFile) -> None:
         """Tell the user that a changed ``start`` does not replace the state that the module already has."""

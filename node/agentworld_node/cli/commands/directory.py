@@ -16,12 +16,14 @@ from agentworld_client.json_format import document
 from agentworld_core.codec import decode, schema_number
 from agentworld_core.errors import NotFound, TimedOut
 from agentworld_core.ledger.chain import ChainLinks, ScheduledDirectory
-from agentworld_core.membership.directory import directory_hash, governance_of, quorum_weight, total_weight
-from agentworld_core.membership.parties import address_of, party_of
+from agentworld_core.membership.directory import directory_hash, quorum_weight, total_weight
 from agentworld_core.messages import Directory
-from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, command, command_group
-from agentworld_node.cli.commands.verify import GenesisHash, SourceOption, open_source, progress_bar
+from agentworld_node.cli.app import FAILED, Answer, command, command_group
+from agentworld_node.cli.directory_diff import diff_directories
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
 from agentworld_node.cli.output import console, print_pairs, print_rows
+from agentworld_node.cli.progress import progress_bar
+from agentworld_node.cli.world_sources import open_source
 from agentworld_node.util.input_files import read_file
 
 directory_app = command_group("directory", "Who may sign, epoch by epoch, proven from the genesis on.")
@@ -72,7 +74,7 @@ async def diff(
 ) -> Answer:
     """Show what differs between two epochs."""
     chain, _ = await _proven(source or gateway, genesis_hash)
-    found = differences(_epoch(chain, one).directory, _epoch(chain, other).directory)
+    found = diff_directories(_epoch(chain, one).directory, _epoch(chain, other).directory)
     rows = [list(item.values()) for item in found]
     return Answer(found, lambda: print_rows(["What", f"Epoch {one}", f"Epoch {other}"], rows, empty="nothing differs"))
 
@@ -225,31 +227,3 @@ def _print_directory(found: ScheduledDirectory) -> None:
     )
     rows = [(member.member_id, member.weight, key.key_id) for member in directory.members for key in member.keys]
     print_rows(["Member", "Weight", "Key id"], rows)
-
-
-def differences(one: Directory | None, other: Directory) -> list[dict[str, str | None]]:
-    """Returns what differs between two directories, fact by fact; all of the other one where there is none."""
-    before, after = {} if one is None else _contents(one), _contents(other)
-    return [
-        {"what": name, "before": before.get(name), "after": after.get(name)}
-        for name in sorted(before.keys() | after.keys())
-        if before.get(name) != after.get(name)
-    ]
-
-
-def _contents(directory: Directory) -> dict[str, str]:
-    """Returns what a directory says, by the name of each fact."""
-    found = {
-        "fault model": directory.fault_model,
-        "governance threshold": str(directory.governance_threshold),
-        "quorum": str(quorum_weight(directory)),
-        "rules of actions": str(directory.rules or "as before"),
-    }
-    for member in directory.members:
-        found[f"member {member.member_id}"] = f"weight {member.weight}, peer {member.peer_id or 'unknown'}"
-        if party_of(member):
-            found[f"member {member.member_id}, governance key"] = governance_of(member)
-            found[f"member {member.member_id}, address"] = address_of(member) or "none"
-        found |= {f"member {member.member_id}, key {key.key_id}": f"generation {key.generation}" for key in member.keys}
-    found |= {f"governance key {key.key_id}": f"generation {key.generation}" for key in directory.governance}
-    return found | {f"revoked key {item.key_id}": f"by statement {item.statement}" for item in directory.revoked}

@@ -13,9 +13,11 @@ from agentworld_client.effects import EffectWorker, read_effect, read_params, wa
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.app import DEFAULT_GATEWAY, AgentOption, Answer, Gateway, command, command_group
-from agentworld_node.cli.governance_keys import NOT_NEEDED, governance_signers
-from agentworld_node.cli.output import console, parse, print_pairs, print_rows, render
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.json_values import parse, render
+from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, AgentOption, Gateway
+from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.util.input_files import typed_text
 
 effects = command_group(
@@ -67,7 +69,7 @@ async def settle(
             "-k",
             metavar="FILE",
             help="The key file that signs: of the capability's signers, or of governance, which in a shared world is"
-            f" that of an administrator. {NOT_NEEDED}",
+            f" that of an administrator. {KEY_OPTIONAL_HELP}",
         ),
     ] = None,
     agent: AgentOption = None,

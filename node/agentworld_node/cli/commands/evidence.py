@@ -22,9 +22,10 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import key_entry
 from agentworld_core.messages import Directory, Equivocation, KeyEntry, Member
 from agentworld_core.text_input import decode_text
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, command, command_group
-from agentworld_node.cli.commands.verify import open_source
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_node.cli.output import print_pairs, print_rows
+from agentworld_node.cli.world_sources import open_source
 from agentworld_node.util.input_files import read_file
 
 evidence_app = command_group("evidence", "Proofs that a validator voted twice.")

@@ -22,20 +22,16 @@ from agentworld_core.ledger.fork_state import state_of
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_core.world.modules.genesis_modules import with_new_version
 from agentworld_core.world.modules.module_table import open_table
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
-from agentworld_node.cli.commands.up import small_world
-from agentworld_node.cli.commands.verify import (
-    GenesisHash,
-    Region,
-    SourceOption,
-    new_sandbox,
-    open_source,
-    progress_bar,
-)
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.local_worlds import default_base, words_for
-from agentworld_node.cli.module_files import Settings, parameters_of, read_module
+from agentworld_node.cli.module_files import parameters_of, read_module
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Region, Settings, SourceOption
 from agentworld_node.cli.output import print_pairs
-from agentworld_node.cli.registry import print_line
+from agentworld_node.cli.progress import progress_bar
+from agentworld_node.cli.verification import new_sandbox
+from agentworld_node.cli.world_choice import small_world
+from agentworld_node.cli.world_sources import open_source
 from agentworld_node.supervisor.atomic_dir import new_folder
 from agentworld_node.supervisor.fork import fill, genesis_spec
 from agentworld_node.supervisor.manifests import documents_in
@@ -155,7 +151,7 @@ async def _opened(
         async with open_source(place) as source:
             yield source
         return
-    from agentworld_node.cli.commands.restore import open_bucket  # what reads buckets is slow to import
+    from agentworld_node.cli.bucket_restore import open_bucket  # what reads buckets is slow to import
 
     async with open_bucket(bucket, documents_in(files), region=region, genesis_hash=genesis_hash) as (found, _):
         yield found

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import functools
 import re
@@ -16,30 +15,23 @@ import typer
 from agentworld_client import keys as key_files
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
-from agentworld_client.util.files import write_whole
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.directory import (
-    DirectoryChanges,
-    check_proposal,
-    is_shared,
-    key_entry,
-    next_directory,
-    trusted_key_ids,
-)
+from agentworld_core.membership.directory import DirectoryChanges, check_proposal, is_shared, key_entry, next_directory
 from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
 from agentworld_core.membership.parties import check_shares, key_names, majority, parties, without
-from agentworld_core.membership.party_cards import CARD, Card, read_card
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.text_input import decode_text
-from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, command, command_group
+from agentworld_node.cli.app import FAILED, Answer, command, command_group
+from agentworld_node.cli.card_files import given_card
+from agentworld_node.cli.draft_files import draft_answer, prepared, unsigned_dir, write_draft
+from agentworld_node.cli.formats import Output
 from agentworld_node.cli.governance_keys import latest_directory
 from agentworld_node.cli.local_worlds import folder_behind, local_worlds
-from agentworld_node.cli.output import Output, console, print_pairs
-from agentworld_node.cli.signing_prompt import confirm, own_directory, print_risks, with_own_names
-from agentworld_node.supervisor.world_dir import UNSIGNED, WorldFolder, locked
+from agentworld_node.cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
+from agentworld_node.cli.signing_prompt import confirm, own_directory, with_own_names
+from agentworld_node.supervisor.world_dir import WorldFolder
 from agentworld_node.util.input_files import read_file, typed_text
 
 governance_app = command_group("governance", "Sign who is a member and which keys count, also without a network.")
@@ -48,12 +40,6 @@ prepare_app = command_group("prepare", "Write a document that governance is to s
 Files = Annotated[list[Path], typer.Argument(metavar="FILE…", help="A document to sign, or several copies of one.")]
 Out = Annotated[Path | None, typer.Option("--out", help="The file to write; default: named after the document.")]
 Reason = Annotated[str, typer.Option("--reason", "-r", help="Why, for people and for the record.")]
-Threshold = Annotated[
-    int | None, typer.Option("--threshold", min=1, help="How many parties must sign; default: more than half.")
-]
-CardArgument = typer.Argument(metavar="CARD", help="The file of a card, or its text.")
-MAX_CARD_BYTES = 1024 * 1024
-ONE_GENESIS = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
 
 
 @command(prepare_app)
@@ -156,13 +142,6 @@ async def remove(
     return _proposed(latest, _with_threshold(latest, changes, threshold), out)
 
 
-def given_card(given: str) -> Card:
-    """Returns the card in a file, or the one that was pasted."""
-    if CARD in given.lower() and len(given) > 255:
-        return read_card(given, field="CARD")
-    return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
-
-
 def _with_threshold(latest: Directory, changes: DirectoryChanges, given: int | None) -> DirectoryChanges:
     """Returns a change of parties with a threshold: a majority stays one, and any other number stays while it can."""
     count, before = len(list(changes.governance or ())), latest.governance_threshold
@@ -206,13 +185,13 @@ def sign(
     if not draft.is_final:
         confirm(draft, output, own)
     draft = write_draft(file[0], functools.reduce(Draft.signed, signers, draft))
-    return _answer(draft, file[0], "signed")
+    return draft_answer(draft, file[0], "signed")
 
 
 def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
     """Returns the keys for a document of the party in whose folder it lies, else of the one party of this machine."""
     folders = [world.folder for world in local_worlds()] if draft.is_shared else []
-    folders = [folder for folder in folders if _unsigned(folder) == file.absolute().parent] or folders
+    folders = [folder for folder in folders if unsigned_dir(folder) == file.absolute().parent] or folders
     held = [[one for one in WorldFolder(folder).all_signers() if draft.may_sign(one.key_id)] for folder in folders]
     found = [signers for signers in held if signers]
     if len(found) != 1:
@@ -235,9 +214,9 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
                 await client.publish_directory(draft.document)
             else:
                 await client.publish_revocation(draft.document)
-        return _answer(draft, file[0], "submitted")
+        return draft_answer(draft, file[0], "submitted")
     folder = folder_behind(gateway)
-    place = file[0] if folder is None else _unsigned(folder) / draft.file_name
+    place = file[0] if folder is None else unsigned_dir(folder) / draft.file_name
     if place.exists() and place not in file:
         draft = _read([*file, place])
     if isinstance(draft.document, Revocation):
@@ -250,9 +229,9 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             await client.offer_draft(draft.document)
         if folder is not None:
             write_draft(place, draft)  # nodes forget it in a minute, and without a quorum no home takes it from them
-        return _answer(draft, file[0], "offered")
+        return draft_answer(draft, file[0], "offered")
     draft = write_draft(place, draft)
-    return _answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
+    return draft_answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
 
 
 def _public_key(text: str) -> bytes:
@@ -277,85 +256,3 @@ def _read(files: Sequence[Path]) -> Draft:
             )
         first = first.merged(copy)
     return first
-
-
-def write_draft(path: Path, draft: Draft) -> Draft:
-    """Write a document to a file, and return the document that the file then holds.
-
-    If the file holds a complete copy of the same genesis, it stays unchanged. Others may have completed that copy while
-    this signer was reading the prompt, and parties may be using its hash already.
-    """
-    try:
-        path.parent.mkdir(mode=0o700, exist_ok=True)
-        # There the home of a world writes too.
-        with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
-            stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
-            if stored is not None and stored.is_final and same_document(stored, draft):
-                return stored
-            write_whole(path, draft.encode(), mode=0o600)
-    except OSError as error:
-        raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
-    return draft
-
-
-def _stored_draft(path: Path) -> Draft | None:
-    """Return the document in a file that is about to be overwritten, or None if it does not hold one."""
-    try:
-        return read_draft(path.read_bytes(), file=str(path))
-    except (FileNotFoundError, InvalidField):
-        return None
-
-
-def prepared(draft: Draft, out: Path | None) -> Answer:
-    """Writes a document that is to be signed, and returns what to do with it."""
-    path = out or Path(draft.file_name)
-    write_draft(path, draft)
-    return _answer(draft, path, "prepared")
-
-
-def _answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
-    missing = draft.missing()
-    then = "" if state == "submitted" else _next(draft, path, state)
-    facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
-    if isinstance(draft.document, Genesis) and draft.is_final:
-        facts["genesis_hash"] = genesis_hash(draft.document)
-        then += f"\n{ONE_GENESIS}" if draft.is_shared else ""
-
-    def for_people() -> None:
-        print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])
-        if state == "prepared":
-            _warn(draft)
-        console.print(then, markup=False)
-
-    return Answer(facts, for_people, exit_code=exit_code)
-
-
-def _next(draft: Draft, path: Path, state: str) -> str:
-    """Returns what is to be done with a document that has not been submitted, for people."""
-    missing, file = draft.missing(), shlex.quote(str(path))
-    is_at_home = path.absolute().parent in [_unsigned(world.folder) for world in local_worlds()]
-    if missing and draft.is_shared and not isinstance(draft.document, Genesis):
-        then = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
-        carried = "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
-        return f"signatures that are missing: {missing}\n{carried if state == 'offered' or is_at_home else then}"
-    if missing:
-        return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
-    if is_at_home:
-        return "enough have signed it: its world takes it from there"
-    if state == "merged":  # no node takes a genesis
-        return "enough have signed it\nnext: put it back where its world keeps it"
-    return f"enough have signed it\nnext: agentworld governance submit {file}"
-
-
-def _unsigned(folder: Path) -> Path:
-    """Returns where a world of this machine keeps what waits for signatures."""
-    return folder.absolute() / UNSIGNED
-
-
-def _warn(draft: Draft) -> None:
-    """Prints the risks of a directory, or that the world trusts no key which a revocation names: it may be mistyped."""
-    said, current = draft.document, draft.current
-    if isinstance(said, Directory):
-        print_risks(said)
-    if isinstance(said, Revocation) and current is not None and said.key_id not in trusted_key_ids(current):
-        console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_node.cli.output import console, print_pairs
 
 

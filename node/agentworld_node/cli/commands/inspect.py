@@ -13,10 +13,13 @@ from agentworld_client.audit.inspector import Inspector
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import NotFound
 from agentworld_core.ids import check_id
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, command, command_group, typed
-from agentworld_node.cli.commands.verify import GenesisHash, SourceOption, open_source
-from agentworld_node.cli.output import HEX, console, print_pairs, print_rows, render, value_text
-from agentworld_node.cli.registry import print_line
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.json_values import HEX, render
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
+from agentworld_node.cli.output import console, print_pairs, print_rows, value_text
+from agentworld_node.cli.suggestions import format_command
+from agentworld_node.cli.world_sources import open_source
 
 inspect_app = command_group(
     "inspect",
@@ -108,7 +111,8 @@ async def rows(
         print_rows([f"{module}/{table}", f"{len(listed)} of {count} rows"], shown)
         if going_on is not None:
             words = ("--begins", begins) if begins else ()
-            print_line(f"next: {typed('inspect', 'rows', module, table, *words, '--after', going_on, gateway=gateway)}")
+            next_page = format_command("inspect", "rows", module, table, *words, "--after", going_on, gateway=gateway)
+            print_line(f"next: {next_page}")
 
     answer = {"height": found["height"], "count": count, "rows": listed, "next": going_on, "proof": found["proof"]}
     return _proved(answer, for_people)

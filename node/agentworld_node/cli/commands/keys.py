@@ -10,7 +10,8 @@ import typer
 from agentworld_client import keys as key_files
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, command, command_group
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 from agentworld_node.cli.output import print_pairs, print_rows
 
 keys_app = command_group("keys", "Make and look at keys.")

@@ -7,22 +7,21 @@ import signal
 import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from agentworld_client.agent import ConnectedAgent, connect
-from agentworld_client.gateway import GatewayClient
 from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
-from agentworld_client.mcp.transcript import check, state_reader
 from agentworld_client.util.extras import need_extra
-from agentworld_client.util.os_errors import raise_open_files, reason_of
-from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
+from agentworld_client.util.os_errors import raise_open_files
+from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ordering.rate import RateLimit
-from agentworld_node.cli.app import DEFAULT_GATEWAY, NOT_VERIFIED, Answer, Gateway, OutputOption, app, command
-from agentworld_node.cli.commands.verify import SourceOption, open_source
-from agentworld_node.cli.output import Output, errors, print_error, print_json, print_rows
+from agentworld_node.cli.app import app, command
+from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
+from agentworld_node.cli.output import errors, print_rows
 
 PATIENCE = 20
 """Seconds for a gateway that does not answer, after which a model is told so."""
@@ -126,35 +125,3 @@ def _print_tokens(url: str, tokens: dict[str, str], output: Output) -> None:
     else:
         rows = [(name, url, f"Authorization: Bearer {token}") for name, token in tokens.items()]
         print_rows(["Agent", "Address", "Header"], rows)
-
-
-@command(app)
-async def records(
-    files: Annotated[
-        list[Path], typer.Argument(metavar="FILE…", help="Files or folders of `agentworld mcp --record`.")
-    ],
-    gateway: Gateway = DEFAULT_GATEWAY,
-    output: OutputOption = Output.table,
-    source: SourceOption = None,
-) -> Answer:
-    """Check records of what models read and did: their hashes, and each action, against the ledger.
-
-    The ledger is that of --gateway, or the archive or data folder of --source.
-
-    Exit code 4 when a record is not the one that its agent has sealed. Unsealed lines are those behind the last hash.
-    """
-    found: list[dict[str, Any]] = []
-    files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]
-    async with open_source(source) if source else GatewayClient(gateway) as ledger:
-        read_state = await state_reader(ledger)
-        try:
-            found += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
-        except OSError as error:
-            remedy = "name a file AGENT.jsonl, or a folder that has some"
-            raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
-        except (HashMismatch, WrongWorld) as error:
-            print_error(error, output)
-            raise typer.Exit(NOT_VERIFIED) from None
-    rows = [[one[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for one in found]
-    columns = ["File", "Agent", "Sealed lines", "Actions", "Unsealed lines", "Hash in object"]
-    return Answer({"records": found}, lambda: print_rows(columns, rows))

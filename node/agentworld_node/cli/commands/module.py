@@ -4,18 +4,27 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from agentworld_client.errors import GatewayError, GatewayUnreachable
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance import doubtful_kinds, read_record
+from agentworld_client.module_versions import choose_version
 from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
-from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding
+from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NotFound
 from agentworld_core.hashing import content_id
+from agentworld_core.ids import check_id
 from agentworld_core.text_input import decode_text
+from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
+from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
 from agentworld_core.world.modules.manifest import ENTRIES, REDUCER, SYSTEM_LIMITS
 from agentworld_core.world.modules.output import split_answers
+from agentworld_core.world.modules.parsing import take_version
 from agentworld_core.world.modules.sandbox import (
     MAX_MEMORY_BYTES,
     CallFailed,
@@ -25,13 +34,18 @@ from agentworld_core.world.modules.sandbox import (
     ModuleCall,
     Readable,
 )
-from agentworld_node.cli.app import Answer, command, command_group, typed
-from agentworld_node.cli.module_files import Settings, parameters_of, read_code, read_module
+from agentworld_core.world.modules.state_records import ActiveRecord
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.module_files import build as build_module
+from agentworld_node.cli.module_files import is_script, parameters_of, read_code, read_module
 from agentworld_node.cli.module_fixture import ModuleWorld
-from agentworld_node.cli.output import parse, print_pairs, render
-from agentworld_node.cli.registry import print_line
-from agentworld_node.util.input_files import read_file
+from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey, Settings
+from agentworld_node.cli.output import console, print_pairs, print_rows
+from agentworld_node.cli.proposals import open_governor, proposed_answer
+from agentworld_node.cli.suggestions import format_command
+from agentworld_node.util.input_files import read_file, typed_text
 
 module_app = command_group(
     "module", "The modules of a world: try one without a world, bring it in, and look at those in force."
@@ -85,7 +99,7 @@ def build(
     def for_people() -> None:
         shown = {name: ", ".join(value) if isinstance(value, list) else value for name, value in found.items()}
         print_pairs(str(manifest["module_id"]), [(name.replace("_", " "), value) for name, value in shown.items()])
-        print_line(f"next: {typed('module', 'publish', file)}")
+        print_line(f"next: {format_command('module', 'publish', file)}")
 
     return Answer(found, for_people)
 
@@ -246,3 +260,155 @@ def _decoded(output: bytes) -> Value:
         return decode_value(output)
     except MalformedEncoding:
         return output
+
+
+RECENT_BLOCKS = 64
+
+
+@command(module_app)
+async def publish(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The module: rules in Python, or WebAssembly.")],
+    *,
+    manifest: Annotated[
+        Path | None,
+        typer.Option("--manifest", "-m", help="Its manifest; default: lake.json beside lake.wasm, or manifest.json."),
+    ] = None,
+    version: Annotated[
+        str | None,
+        typer.Option("--version", help="Version to register; default: that of --manifest, or else the next free one."),
+    ] = None,
+    key: GovernanceKey = None,
+    agent: AgentOption = None,
+    activate: Annotated[
+        bool, typer.Option("--activate/--register-only", help="Whether applying puts the version into force.")
+    ] = True,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Bring a module onto the ledger and propose it; an active one of its id is upgraded.
+
+    Nothing changes until the proposal is shadowed, approved and applied. Doing it again sends only what is missing. A
+    module that is identical to an earlier version is activated under that version, with the state as it is now.
+    """
+    module = read_module(file, manifest)  # what is wrong with the files is said before anything is sent
+    module_id, warnings = module.manifest["module_id"], doubtful_kinds([module.manifest])
+    if version is not None:
+        take_version(version, "--version")
+    async with GatewayClient(gateway) as client:
+        if version is None and manifest is None:
+            version = await choose_version(client, module.manifest, is_placeholder=is_script(file))
+        active = await read_record(client, ActiveRecord, module_id)
+    published = module.manifest if version is None else {**module.manifest, "version": version}
+    async with open_governor(gateway, key, agent) as governor:
+        # The code stays in the ledger forever, so a version conflict must be found before the upload.
+        changes = await governor.changes_for(published, activate=activate)
+        artifact = await governor.publish(module.code)
+        number = await governor.propose(changes)
+    if active is not None and active.version == published["version"]:
+        # The proposal is still made, so that a script can run the same four commands after every commit.
+        warnings.append({"path": module_id, "message": f"{active.version} is already active, so nothing will change"})
+    found = {"artifact": artifact, "proposal": number, **({"version": version} if version else {})}
+    return proposed_answer({**found, **({"warnings": warnings} if warnings else {})}, key, gateway)
+
+
+@command(module_app)
+async def deactivate(
+    module: Annotated[str, typer.Argument(metavar="MODULE", help="The module to deactivate.")],
+    *,
+    reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
+    key: GovernanceKey = None,
+    agent: AgentOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Propose to deactivate a module, for example after its script was renamed. Its state and rows stay.
+
+    Nothing changes until the proposal is shadowed, approved and applied.
+    """
+    async with GatewayClient(gateway) as client:
+        if await read_record(client, ActiveRecord, check_id(module, field="MODULE")) is None:
+            raise NotFound("is not active", field="MODULE", value=module, remedy="see agentworld module list")
+    async with open_governor(gateway, key, agent) as governor:
+        changes = {"deactivate": [{"module_id": module, "reason": typed_text(reason, field="--reason")}]}
+        return proposed_answer({"proposal": await governor.propose(changes)}, key, gateway)
+
+
+@command(module_app)
+async def rollback(
+    module: Annotated[str, typer.Argument(metavar="MODULE", help="The module to put back.")],
+    *,
+    reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
+    key: GovernanceKey = None,
+    agent: AgentOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Propose to put a module back to the version and the state that it had before its version changed last.
+
+    Nothing changes until the proposal is shadowed, approved and applied; its shadow says what would come back.
+    """
+    async with open_governor(gateway, key, agent) as governor:
+        changes = {"rollback": [{"module_id": module, "reason": typed_text(reason, field="--reason")}]}
+        return proposed_answer({"proposal": await governor.propose(changes)}, key, gateway)
+
+
+@command(module_app, "list")
+async def list_modules(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Show the active modules of a world, what brought them in, and their failed calls of late, as the node says."""
+    found = []
+    async with GatewayClient(gateway) as client:
+        active = await client.state_entries("active/")
+        failed = await _failed_calls(client) if active else {}
+        for entry in active:
+            module_id, version = entry["key"].removeprefix("active/"), entry["value"]["version"]
+            registered = await client.state(f"module/{module_id}@{version}")
+            number = registered["value"]["proposal"]
+            origin = "genesis" if number == BEFORE_ALL else f"proposal {number}"
+            about = {"module_id": module_id, "version": version, "from": origin}
+            found.append({**about, **registered["value"]["manifest"], "failed_calls": failed.get(module_id, [])})
+    return Answer({"modules": found}, lambda: _print_modules(found))
+
+
+def _print_modules(found: list[dict[str, Any]]) -> None:
+    columns = ["Module", "Version", "From", "Kind", "Role", "Code", "Name"]
+    names = ("module_id", "version", "from", "kind", "role", "wasm_hash", "name")
+    rows = [[item.get(name, "domain" if name == "role" else None) for name in names] for item in found]
+    print_rows(columns, rows, empty="no module is active; agentworld module publish brings one in")
+    for item in found:
+        if calls := item["failed_calls"]:
+            says = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, the last one at height"
+            why = ": ".join(filter(None, [calls[-1]["code"], calls[-1]["detail"]]))
+            console.print(f"{item['module_id']}: {says} {calls[-1]['height']}: {why}", markup=False)
+
+
+async def _failed_calls(client: GatewayClient) -> dict[str, list[dict[str, Any]]]:
+    """Returns by module what failed in the newest blocks: height, code and detail of each call, the newest last."""
+    found: dict[str, list[dict[str, Any]]] = {}
+    newest = (await client.status())["head"]["height"]
+    if newest == 0:
+        return found
+    # A node need not have all of these blocks, and the list of modules is of use without their failures, too.
+    with suppress(GatewayError, GatewayUnreachable):
+        async for block in client.events(max(1, newest - RECENT_BLOCKS + 1), to=newest):
+            for event in block["events"]:
+                if event["kind"] == MODULE_CALL_FAILED:
+                    about = event["payload"]
+                    call = {"height": block["height"], "code": about["code"], "detail": about["detail"]}
+                    found.setdefault(about["module_id"], []).append(call)
+    return found
+
+
+@command(module_app)
+async def show(
+    name: Annotated[str, typer.Argument(metavar="MODULE[@VERSION]", help="Default: the active one.")],
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Show the manifest of a registered module."""
+    async with GatewayClient(gateway) as client:
+        module_id, _, version = name.partition("@")
+        if not version:
+            active = await client.state(f"active/{module_id}")
+            if not active["found"]:
+                raise NotFound("is not active", field="MODULE", value=name, remedy="name a version: MODULE@VERSION")
+            version = active["value"]["version"]
+        registered = await client.state(f"module/{module_id}@{version}")
+    if not registered["found"]:
+        raise NotFound("is not registered", field="MODULE", value=f"{module_id}@{version}")
+    return Answer(registered["value"], lambda: console.print_json(data=registered["value"]))

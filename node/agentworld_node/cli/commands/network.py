@@ -13,8 +13,9 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER
 from agentworld_core.dataclass import dataclass
-from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, Node, command, command_group, typed_hash
+from agentworld_node.cli.app import FAILED, Answer, command, command_group
 from agentworld_node.cli.local_worlds import node_url
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node, parse_hash
 from agentworld_node.cli.output import console, print_rows
 
 ANSWER_SECONDS = 5.0
@@ -68,7 +69,7 @@ async def providers(
     The node behind the gateway asks its peers for the content itself, and looks for further nodes with a block or a
     snapshot.
     """
-    content_hash = typed_hash(content_hash, field="HASH")
+    content_hash = parse_hash(content_hash, field="HASH")
     async with await _client(node, gateway, seconds=60.0) as client:
         found = await client.providers(content_hash)
     exit_code = 0 if found["has_it"] or found["providers"] else FAILED

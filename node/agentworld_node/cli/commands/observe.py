@@ -4,24 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from agentworld_client.util.os_errors import LoopErrors, raise_open_files
 from agentworld_core.errors import AgentWorldError
-from agentworld_node.cli.app import INTERRUPTED, NODE_DATA, Answer, OutputOption, app, command, typed_hash
-from agentworld_node.cli.foreground import configure_logging
-from agentworld_node.cli.output import Output, console, errors, print_json, print_pairs
-from agentworld_node.cli.registry import print_line
+from agentworld_node.cli.app import INTERRUPTED, Answer, app, command
+from agentworld_node.cli.embedded_node import OPTION_BY_FIELD, prepare_node_process
+from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.options import NODE_DATA, OutputOption, parse_hash
+from agentworld_node.cli.output import console, errors, print_pairs
 
 if TYPE_CHECKING:
     from agentworld_node.observer import SyncReport
-
-_OPTIONS = {"genesis_file": "--genesis-file", "http_port": "--port", "data_folder": NODE_DATA[0]}
-"""What the fields of a node's configuration are called here."""
 
 
 @command(app)
@@ -70,8 +66,8 @@ async def observe(
     # Late, because it brings the network in, which takes its time.
     from agentworld_node import observer
 
-    _become_node()
-    trusted = typed_hash(genesis_hash, field="--genesis-hash")
+    prepare_node_process()
+    trusted = parse_hash(genesis_hash, field="--genesis-hash")
     origin = observer.Origin(world_id=world, genesis_hash=trusted, peers=peer, genesis_file=genesis)
     try:
         async with observer.observe(
@@ -86,49 +82,9 @@ async def observe(
     except asyncio.CancelledError:
         raise typer.Exit(INTERRUPTED) from None
     except AgentWorldError as error:
-        error.field = _OPTIONS.get(error.field or "", error.field)
+        error.field = OPTION_BY_FIELD.get(error.field or "", error.field)
         raise
     return None
-
-
-@command(app)
-async def show(
-    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` or `World.export` has written.")],
-    *,
-    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
-    output: OutputOption = Output.table,
-) -> None:
-    """Look at an archive in a browser, on the page of a world, until Ctrl-C.
-
-    Every block is verified and executed again; the page is there at once, and follows.
-    """
-    from agentworld_node import playback
-
-    _become_node()
-
-    def ready(url: str) -> None:
-        if output is Output.json:
-            print_json({"gateway": url})
-        else:
-            print_line(f"see it in a browser, until Ctrl-C: {url}")
-
-    try:
-        await playback.show(playback.piped() if str(file) == "-" else playback.archived(file), port, ready)
-    except asyncio.CancelledError:
-        return
-    except AgentWorldError as error:
-        error.field = _OPTIONS.get(error.field or "", error.field)
-        raise
-
-
-def _become_node() -> None:
-    configure_logging("warning")
-    raise_open_files()
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(LoopErrors().handle)
-    if (task := asyncio.current_task()) is not None:
-        # Not by way of SIGINT, which shells let background jobs ignore.
-        loop.add_signal_handler(signal.SIGTERM, task.cancel)
 
 
 def _print_head(report: SyncReport, output: Output) -> None:

@@ -2,82 +2,38 @@
 
 from __future__ import annotations
 
-import dataclasses
-import os
 import shlex
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
-from pathlib import Path
-from typing import Annotated, Any
-from urllib.parse import unquote, urlsplit
+from typing import Annotated
 
 import typer
 import yaml
-from rich.text import Text
 
-from agentworld_client.audit.verifier import VerificationReport
-from agentworld_client.bucket.object_store import opened
-from agentworld_client.bucket.source import BucketSource, find_genesis
-from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import InvalidField
-from agentworld_core.manifests.delivery_spec import SecretName
-from agentworld_core.manifests.fields import InvalidManifest, read
-from agentworld_core.manifests.resources import World, parse_manifest
-from agentworld_core.manifests.world_spec import ObjectStoreSpec
-from agentworld_core.text_input import decode_text
-from agentworld_node.cli.app import Answer, Data, app, command
-from agentworld_node.cli.commands.verify import GenesisHash, Region, new_sandbox, progress_bar
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.bucket_restore import lost_world
+from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.local_worlds import default_base, words_for
-from agentworld_node.cli.output import errors, print_pairs
-from agentworld_node.cli.registry import print_line
-from agentworld_node.supervisor.manifests import documents_in, secret_entries
-from agentworld_node.supervisor.restore import Plan, manifests_of, plan, restore_world
-from agentworld_node.util.input_files import read_file
-
-Bucket = Annotated[
-    str | None,
-    typer.Argument(
-        metavar="BUCKET",
-        help="https://HOST/BUCKET/PREFIX/WORLD, or s3://BUCKET/PREFIX/WORLD; default: that of the World in -f.",
-    ),
-]
-Files = Annotated[
-    list[Path] | None,
-    typer.Option(
-        "--file",
-        "-f",
-        metavar="FILE",
-        help="The Secret with the key of the bucket, and manifests to use in place of those in the bucket.",
-    ),
-]
-Identity = Annotated[
-    Path | None,
-    typer.Option("--identity", "-i", metavar="FILE", help="The file of age that opens the keys in the bucket."),
-]
-Height = Annotated[
-    int | None, typer.Option("--height", min=1, help="Go back to this block; later ones are left out for good.")
-]
-Keys = Annotated[
-    Path | None,
-    typer.Option("--keys", metavar="FOLDER", help="The folder `keys` of a copy, where the bucket has no keys."),
-]
-NewKeys = Annotated[
-    bool,
-    typer.Option(
-        "--new-keys",
-        help="Give the validators new keys, where the old ones are lost for good. Holders of governance keys sign.",
-    ),
-]
+from agentworld_node.cli.options import (
+    Bucket,
+    Data,
+    GenesisHash,
+    Identity,
+    KeysDir,
+    NewKeys,
+    Region,
+    RestoreFiles,
+    RestoreHeight,
+)
+from agentworld_node.cli.output import print_pairs
 
 
 @command(app)
 async def restore(
     bucket: Bucket = None,
-    filename: Files = None,
+    filename: RestoreFiles = None,
     identity: Identity = None,
-    keys: Keys = None,
+    keys: KeysDir = None,
     new_keys: NewKeys = False,
-    height: Height = None,
+    height: RestoreHeight = None,
     manifests: Annotated[
         bool,
         # A genesis with modules is too long for the annotation that an apply of the client's side makes.
@@ -118,164 +74,3 @@ async def restore(
         print_line(f"go on with it: agentworld up {words_for(folder)}")
 
     return Answer({**report.as_dict(), "data": str(folder), "notes": notes}, for_people)
-
-
-@dataclass(frozen=True, kw_only=True)
-class LostWorld:
-    """A world in an open bucket, what is to be made of it, and what a person has given."""
-
-    source: BucketSource
-    plan: Plan
-    place: ObjectStoreSpec
-    documents: Sequence[tuple[str, object]]
-    credentials: Mapping[str, bytes]
-    genesis_hash: str | None
-
-    async def manifests(self, *, keys: Path | None, new_keys: bool) -> list[dict[str, Any]]:
-        """Returns what a cluster needs to go on with the world."""
-        if self.place.secret_ref is None:
-            raise InvalidField("has no key for the cluster", field="--file", remedy=_REMEDY)
-        with progress_bar("verifying") as advance:
-            made = await manifests_of(
-                self.source,
-                self.plan,
-                place=self.place,
-                keys=keys,
-                new_keys=new_keys,
-                trusted_genesis=self.genesis_hash,
-                progress=advance,
-            )
-        await _tell_of_growth(self.source, self.plan)
-        given = [document for _, document in self.documents if isinstance(document, dict) and secret_entries(document)]
-        own = [(document.get("metadata") or {}).get("name") for document in given]
-        return [*given, *(item for item in made if item["kind"] != "Secret" or item["metadata"]["name"] not in own)]
-
-    async def into(self, folder: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
-        """Makes the folder of a world on this machine."""
-        named = self.plan.world.spec.storage.object_store
-        own = {entry.file_name: self.credentials[entry.key] for entry in (named.secrets if named else ())}
-        with progress_bar("restoring") as advance:
-            report = await restore_world(
-                self.source,
-                self.plan,
-                folder,
-                keys=keys,
-                new_keys=new_keys,
-                secrets={**self.plan.reading.secrets, **own},
-                trusted_genesis=self.genesis_hash,
-                sandbox=new_sandbox(),
-                progress=advance,
-            )
-        await _tell_of_growth(self.source, self.plan)
-        return report
-
-
-@asynccontextmanager
-async def lost_world(
-    bucket: str | None,
-    filename: list[Path] | None,
-    identity: Path | None,
-    *,
-    height: int | None,
-    region: str,
-    genesis_hash: str | None,
-) -> AsyncIterator[LostWorld]:
-    """Yields the world in a bucket; the arguments are the options of the commands."""
-    documents = documents_in(filename or [])
-    opener = None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
-    async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, place):
-        found = await plan(source, documents, height=height, identity=opener)
-        for says in found.copy.ignored:
-            _warn(says)
-        yield LostWorld(
-            source=source,
-            plan=found,
-            place=place,
-            documents=documents,
-            credentials=_credentials(documents)[1],
-            genesis_hash=genesis_hash,
-        )
-
-
-@asynccontextmanager
-async def open_bucket(
-    bucket: str | None, documents: Sequence[tuple[str, object]], *, region: str, genesis_hash: str | None
-) -> AsyncIterator[tuple[BucketSource, ObjectStoreSpec]]:
-    """Yields the blocks of a world in a bucket, and where that is; its key is in a Secret among these manifests."""
-    store, world_id = _place(bucket, region) if bucket else _named(documents)
-    secret, credentials = _credentials(documents)
-    with opened(store, lambda entry: credentials[entry.key], world_id) as objects:
-        found = await find_genesis(objects, genesis_hash)
-        if genesis_hash is None:
-            says = "whoever writes to the bucket may have put another world there: compare the hash of its genesis,"
-            _warn(f"{says} {found}, with the one that you know, or give that with --genesis-hash")
-        yield (
-            BucketSource(objects, found),
-            dataclasses.replace(store, secret_ref=SecretName(name=secret) if secret else None),
-        )
-
-
-async def _tell_of_growth(source: BucketSource, found: Plan) -> None:
-    """Warns on standard error when the bucket has got blocks meanwhile."""
-    newest = await source.tip()
-    if newest is not None and newest.height > found.copy.height and not found.copy.is_past:
-        _warn(
-            f"the bucket has grown to block {newest.height}: the old world still runs. Stop it, and restore again"
-            " before you start this one. Two copies that both run make two histories"
-        )
-
-
-def _warn(says: str) -> None:
-    errors.print(Text.assemble(("warning", "yellow"), f" {says}"))
-
-
-def _place(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
-    """Returns the bucket that a URL names, as typed or as browsers copy it, and the id of the world."""
-    parts = urlsplit(url)
-    path = [unquote(part) for part in parts.path.split("/") if part]
-    if parts.scheme == "s3":
-        path = [parts.netloc, *path]
-    if parts.scheme not in ("s3", "http", "https") or len(path) < 2:
-        remedy = "write https://HOST/BUCKET/PREFIX/WORLD, or s3://BUCKET/PREFIX/WORLD"
-        raise InvalidField("does not name a world in a bucket", field="BUCKET", value=url, remedy=remedy)
-    endpoint = f"{parts.scheme}://{parts.netloc}"
-    if parts.scheme == "s3":
-        endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
-        region = region or os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or ""
-    fields = {"bucket": path[0], "endpoint": endpoint, "region": region, "prefix": "/".join(path[1:-1])}
-    try:
-        store = read(ObjectStoreSpec, fields)
-    except InvalidManifest as error:
-        raise error.violations[0] from None
-    return dataclasses.replace(store, secret_ref=SecretName(name="bucket")), path[-1]
-
-
-def _named(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, str]:
-    """Returns the bucket of the World among manifests, and its id."""
-    for _, document in documents:
-        if isinstance(document, dict) and document.get("kind") == "World":
-            world = parse_manifest(document)
-            if isinstance(world, World) and world.spec.storage.object_store is not None:
-                return world.spec.storage.object_store, world.spec.world_id
-    remedy = "give its URL, or the manifest of a World with spec.storage.objectStore with -f"
-    raise InvalidField("is not named", field="BUCKET", remedy=remedy)
-
-
-_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
-_REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey with -f"
-
-
-def _credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
-    """Returns the first Secret that has a key of the bucket, by name and with its entries.
-
-    Without one the variables that programs for S3 read count, and there is no name. Keys that expire do not: the world
-    goes on with them.
-    """
-    for _, document in documents:
-        entries = secret_entries(document)
-        if isinstance(document, dict) and _VARIABLES.keys() <= entries.keys():
-            return str((document.get("metadata") or {}).get("name") or "bucket"), entries
-    found = {key: os.environ.get(name, "").encode() for key, name in _VARIABLES.items()}
-    if all(found.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
-        return "", found
-    raise InvalidField("has no key", field="--file", remedy=f"{_REMEDY}, or set {' and '.join(_VARIABLES.values())}")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.status import NodeStatus, Reconciliation
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, Node, command, command_group
+from agentworld_client.status import NodeStatus
+from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.local_worlds import node_url
+from agentworld_node.cli.node_status import agreement
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node
 from agentworld_node.cli.output import moment, print_pairs, print_rows
 
 revocations_app = command_group("revocations", "See whether all validators know which keys are revoked.")
@@ -43,12 +45,3 @@ async def revocations_status(node: Node = None, gateway: Gateway = DEFAULT_GATEW
         "members": members,
     }
     return Answer(document, for_people)
-
-
-def agreement(found: Reconciliation) -> str:
-    """Returns in words who knows the same revocations as the node that has compared them, and who does not."""
-    if not found.compared_ms:
-        return "not compared by this node"
-    others = [item for item in found.members if item.state != "in_sync"]
-    says = [f"{item.node_id} {item.state} since {moment(item.since_ms)}" for item in others]
-    return ", ".join(says) or "all agree"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from pathlib import Path
 from typing import Annotated
@@ -11,16 +10,14 @@ from urllib.parse import urlsplit
 import typer
 
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_node.cli.app import Answer, Data, app, command
+from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.local_worlds import named_folder, only_running
-from agentworld_node.cli.output import console
-from agentworld_node.cli.world_view import print_links
+from agentworld_node.cli.options import Data
+from agentworld_node.cli.sharing import AT_VARIABLE, invite
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import Wish
 
-AT_VARIABLE = "AGENTWORLD_SHARE_AT"
-Share = Annotated[bool, typer.Option("--share", help="Invite others of this network, as `agentworld share` does.")]
 _AT = "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
 _CERTIFICATE = "Print the certificate of the shared world as PEM, for clients that must trust it. Changes nothing."
 
@@ -57,14 +54,3 @@ async def _certificate(folder: Path) -> Answer:
         raise NotFound("the world is shared through a proxy, which has the certificate", field="--certificate")
     pem = public_pem(folder, urlsplit(links["play"]).hostname or "")
     return Answer({"certificate": pem}, lambda: sys.stdout.write(pem))
-
-
-def usual_wish() -> Wish:
-    """Returns what ``--share`` asks for."""
-    return Wish(at=os.environ.get(AT_VARIABLE, ""))
-
-
-async def invite(folder: Path, wish: Wish | None = None) -> Answer:
-    """Shares the world that runs in a folder, and returns the links."""
-    links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
-    return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))

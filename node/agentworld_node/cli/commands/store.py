@@ -9,9 +9,12 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from agentworld_node.cli.app import FAILED, NODE_DATA, NOT_VERIFIED, Answer, command, command_group, typed
-from agentworld_node.cli.commands.verify import new_sandbox, open_source
+from agentworld_node.cli.app import FAILED, NOT_VERIFIED, Answer, command, command_group
+from agentworld_node.cli.options import NODE_DATA
 from agentworld_node.cli.output import console, print_pairs, print_rows
+from agentworld_node.cli.suggestions import format_command
+from agentworld_node.cli.verification import new_sandbox
+from agentworld_node.cli.world_sources import open_source
 from agentworld_node.config_files import read_genesis
 from agentworld_node.ledger.waiver import create_waiver
 from agentworld_node.maintenance.check import CheckReport
@@ -227,7 +230,7 @@ def _show_check(report: CheckReport, data: Path) -> None:
     if report.is_whole:
         console.print("[green]whole[/]: nothing is damaged, nothing is missing")
     elif report.is_mendable:
-        console.print(f"mend it: {typed('store', 'repair', NODE_DATA[0], data)}", markup=False)
+        console.print(f"mend it: {format_command('store', 'repair', NODE_DATA[0], data)}", markup=False)
 
 
 def _amount(amount: Amount) -> str:

@@ -13,7 +13,6 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client import clock_skew
 from agentworld_client import keys as key_files
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
@@ -23,7 +22,6 @@ from agentworld_client.exactly_once import newest
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
-from agentworld_client.util.text import listing
 from agentworld_core.errors import AgentWorldError, InvalidField, TimedOut
 from agentworld_core.ids import id_like
 from agentworld_core.messages import ActionEnvelope, Genesis
@@ -31,21 +29,12 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import parse_json, parse_json_stream
 from agentworld_core.world.actions import AGENT_REGISTER, EXAMPLES, PAYLOADS
 from agentworld_core.world.state import MAX_NONCE
-from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, Answer, Gateway, OutputOption, app, command
-from agentworld_node.cli.commands.revocations import agreement
+from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.completion import complete
-from agentworld_node.cli.local_worlds import world_behind
-from agentworld_node.cli.output import (
-    Output,
-    outcome_text,
-    print_error,
-    print_json,
-    print_pairs,
-    print_rows,
-    value_text,
-)
-from agentworld_node.cli.world_view import print_world
-from agentworld_node.supervisor.status import WorldState
+from agentworld_node.cli.formats import Output, print_json
+from agentworld_node.cli.node_status import describe_clocks
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
+from agentworld_node.cli.output import outcome_text, print_error, print_pairs, print_rows, value_text
 from agentworld_node.util.input_files import read_file, source_name, typed_text
 
 _INTEGER = re.compile(r"[-+]?[0-9]{1,18}")
@@ -152,13 +141,9 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
 async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
     """Return the wrong clocks that may explain a timeout. A gateway does not refuse actions on one peer's word."""
     try:
-        return _describe_clocks(NodeStatus.from_json(await client.status()))
+        return describe_clocks(NodeStatus.from_json(await client.status()))
     except AgentWorldError as error:
         return [f"the status of the node cannot be read: {error.message}"]
-
-
-def _describe_clocks(status: NodeStatus) -> list[str]:
-    return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
 
 
 class _Typed(str):
@@ -337,82 +322,3 @@ def _receipt_row(receipt: dict[str, Any]) -> list[object]:
         return [receipt.get("action_id"), _status(receipt), None, f"{error['code']}: {says}"]
     outcome = outcome_text(receipt) if receipt["status"] == "committed" else "-"
     return [receipt["action_id"], receipt["status"], receipt.get("height"), outcome]
-
-
-@command(app)
-async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Output.table) -> Answer:
-    """Show what a node knows of itself, its writer and its peers; and the whole world where it runs on this machine."""
-    world = await world_behind(gateway)
-    # Loading a large data directory can take hours, so its progress is shown without retries.
-    is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
-    async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
-        try:
-            found = await client.status()
-        except GatewayUnreachable:
-            # Why a world does not come up is what its supervisor knows while no node answers.
-            world = await world_behind(gateway)
-            if world is not None and output is not Output.json:
-                print_world(world)
-            raise
-    return _about(found, await world_behind(gateway))
-
-
-async def status_of(url: str, world: WorldState) -> Answer:
-    """Returns what a node says of itself, with what is known of its world."""
-    async with GatewayClient(url, patience=0) as client:
-        return _about(await client.status(), world)
-
-
-def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
-    """Return rows for a postponed beat and a set-aside action. A local world already lists the beat as its problem."""
-    rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
-    return [(label, problem) for label, problem in rows if problem]
-
-
-def _describe_sync(status: NodeStatus) -> str:
-    return f"waiting: {status.sync_reason}" if status.awaits_quorum else f"{status.sync_state} (lag {status.lag})"
-
-
-def _summarize_clocks(status: NodeStatus) -> str:
-    """Return the wrong clocks, or else the largest offset and the validators that were not measured."""
-    offsets = [abs(member.clock_offset_ms) for member in status.members if member.clock_offset_ms is not None]
-    unmeasured = [member.node_id for member in status.members if member.clock_offset_ms is None]
-    parts = _describe_clocks(status)
-    if offsets and not parts:
-        parts.append(f"within {max(offsets) / 1000:.1f} s of this node")
-    if unmeasured:
-        parts.append(f"not measured: {listing(unmeasured)}")
-    return "; ".join(parts) or "-"
-
-
-def _about(found: Mapping[str, Any], world: WorldState | None) -> Answer:
-    def for_people() -> None:
-        node_status = NodeStatus.from_json(found)
-        if world is not None:
-            print_world(world)
-        print_pairs(
-            f"Node {found['node_id']}",
-            [
-                ("world", found["world_id"]),
-                ("roles", ", ".join(found["roles"])),
-                ("height", found["head"]["height"]),
-                ("state root", found["head"]["state_root"]),
-                ("epoch", found["directory"]["epoch"]),
-                ("writer", f"{found['writer']['holder'] or '-'} (term {found['writer']['term']})"),
-                ("revocations", _revocations(node_status)),
-                ("signing key", found["signing"]["active_key_id"] or "-"),
-                ("sync", _describe_sync(node_status)),
-                ("mempool", found["mempool"]["actions"]),
-                ("progress", found["consensus"]["message"]),
-                *_proposer_problems(node_status, world),
-                ("clocks", _summarize_clocks(node_status)),
-                # Gateways are not listed: nobody needs them.
-                ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
-            ],
-        )
-
-    return Answer(found if world is None else {**found, "local_world": dataclasses.asdict(world)}, for_people)
-
-
-def _revocations(said: NodeStatus) -> str:
-    return f"{len(said.revoked)} revoked keys, {agreement(said.reconciliation)}"

@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import sys
-from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
-from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command, typed
-from agentworld_node.cli.keyboard import single_keys
-from agentworld_node.cli.local_worlds import folder_behind
-from agentworld_node.cli.output import Output, console, print_error
-from agentworld_node.supervisor.client import ControlClient
-from agentworld_node.supervisor.lockfile import running_supervisor
-from agentworld_node.supervisor.time_control import SPEEDS
-
-KEYS = "keys: space pauses and goes on, s makes one step, + is faster, - is slower"
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
+from agentworld_node.cli.output import console
+from agentworld_node.cli.time_keys import describe_time, supervisor_client
 
 
 @command(app, "time")
@@ -37,59 +28,5 @@ async def time_(
     A world that is started again runs at its usual speed.
     """
     wish = {name: value for name, value in (("do", do), ("speed", speed)) if value is not None}
-    now = await _control(gateway).time(wish)
-    return Answer(now, lambda: console.print(_in_words(now)))
-
-
-def _control(gateway: str) -> ControlClient:
-    folder = folder_behind(gateway)
-    if folder is None:
-        says = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
-        raise InvalidField(says, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
-    return ControlClient(running_supervisor(folder))
-
-
-def _in_words(now: Mapping[str, Any]) -> str:
-    fast = "" if now["speed"] == 1 else f"{now['speed']} times as fast"
-    if now["paused"]:
-        at = "" if now["beat"] is None else f" after beat {now['beat']}"
-        return f"the world is paused{at}{fast and f'; it will run {fast}'}"
-    if now.get("beat_postponed"):
-        return "actions are committed, but time stands still because the beat is postponed; see agentworld status"
-    if fast and now["beat"] is None:
-        return f"the world runs; beats would come {fast}, but no rule listens to them"
-    return f"the world runs {fast or 'at its usual speed'}"
-
-
-async def follow_keys(gateway: str, *, stays: bool) -> None:
-    """Control time with the keys of the terminal until cancelled. Without a terminal, do nothing.
-
-    Of a world that ``stays`` when this ends, it says that it was left paused.
-    """
-    if not (sys.stdin and sys.stdin.isatty()):
-        await asyncio.Future()
-    async with single_keys(sys.stdin.fileno()) as pressed:
-        console.print(KEYS, style="dim")
-        now: dict[str, Any] = {}
-        try:
-            while key := await pressed.get():
-                try:
-                    control = _control(gateway)
-                    if wish := _wish_of(key, await control.time({})):
-                        console.print(_in_words(now := await control.time(wish)), style="cyan")
-                except AgentWorldError as error:
-                    print_error(error, Output.table)
-        finally:
-            if stays and now.get("paused"):
-                console.print(f"you have paused the world; it runs again with: {typed('time', 'run', gateway=gateway)}")
-
-
-def _wish_of(key: bytes, now: Mapping[str, Any]) -> dict[str, Any] | None:
-    place = SPEEDS.index(now["speed"])
-    wishes: dict[bytes, dict[str, Any]] = {
-        b" ": {"do": "run" if now["paused"] else "pause"},
-        b"s": {"do": "step"},
-        b"+": {"speed": SPEEDS[min(place + 1, len(SPEEDS) - 1)]},
-        b"-": {"speed": SPEEDS[max(place - 1, 0)]},
-    }
-    return wishes.get(key)
+    now = await supervisor_client(gateway).time(wish)
+    return Answer(now, lambda: console.print(describe_time(now)))

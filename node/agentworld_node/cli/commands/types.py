@@ -16,9 +16,10 @@ from agentworld_client.description import actions_of, described_by, field_text
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_core.world.state import RULES
-from agentworld_node.cli.app import DEFAULT_GATEWAY, Answer, Gateway, app, command
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.module_files import read_module
-from agentworld_node.cli.registry import print_line
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 
 _Schemas = Mapping[str, Mapping[str, Any]]
 _MADE = "Actions and events of a world. Made by `agentworld types`: make it again when the rules change."

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.commands.restore import _credentials, _place
+from agentworld_node.cli.bucket_restore import _credentials, _place
 
 SECRET = {"kind": "Secret", "metadata": {"name": "s3"}, "stringData": {"accessKeyId": "a", "secretAccessKey": "b"}}
 

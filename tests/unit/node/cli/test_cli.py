@@ -24,8 +24,9 @@ from agentworld_core.codec import encode
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.messages import RevokedKey
 from agentworld_core.signing import unsigned_id
-from agentworld_node.cli.app import FAILED, INTERRUPTED, NO_ANSWER, NOT_VERIFIED, USAGE, app, main, typed
+from agentworld_node.cli.app import FAILED, INTERRUPTED, NO_ANSWER, NOT_VERIFIED, USAGE, app, main
 from agentworld_node.cli.foreground import read_config
+from agentworld_node.cli.suggestions import format_command
 from agentworld_node.node import Node
 from tests.effort import few_of
 from tests.unit.client.scripted import ScriptedGateway, hang_up, refusal, scripted
@@ -44,8 +45,14 @@ def test_a_command_to_try_next_names_a_gateway_only_where_this_one_was_given_ano
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("AGENTWORLD_GATEWAY", "http://a:1")
-    assert typed("store", "repair") == typed("store", "repair", gateway="http://a:1") == "agentworld store repair"
-    assert typed("submit", gateway="http://127.0.0.1:8080") == "agentworld submit --gateway http://127.0.0.1:8080"
+    assert (
+        format_command("store", "repair")
+        == format_command("store", "repair", gateway="http://a:1")
+        == "agentworld store repair"
+    )
+    assert (
+        format_command("submit", gateway="http://127.0.0.1:8080") == "agentworld submit --gateway http://127.0.0.1:8080"
+    )
 
 
 class Background:

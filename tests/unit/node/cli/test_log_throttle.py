@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agentworld.tracebacks import format_failure
-from agentworld_node.cli.commands.follow import told, trouble_of
+from agentworld_node.cli.event_lines import told, trouble_of
 from agentworld_node.cli.log_throttle import MAX_KINDS, PAUSE_SECONDS, Repeats
 
 

@@ -17,10 +17,13 @@ from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.cli import local_worlds
-from agentworld_node.cli.app import DEFAULT_GATEWAY, FAILED, NO_ANSWER, app
-from agentworld_node.cli.commands import submit
-from agentworld_node.cli.commands.up import Choice, _lacks_in_bucket, choose, next_steps, other_project, small_world
+from agentworld_node.cli.app import FAILED, NO_ANSWER, app
+from agentworld_node.cli.commands import status as status_command
+from agentworld_node.cli.commands.down import _lacks_in_bucket
+from agentworld_node.cli.commands.up import next_steps
 from agentworld_node.cli.local_worlds import DATA_VARIABLE, LocalWorld, only_running, remember, words_for
+from agentworld_node.cli.options import DEFAULT_GATEWAY
+from agentworld_node.cli.world_choice import Choice, choose, other_project, small_world
 from agentworld_node.cli.world_view import watching
 from agentworld_node.supervisor.client import _ended
 from agentworld_node.supervisor.status import WorldState
@@ -187,7 +190,7 @@ class TestChoosing:
 
         known = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway=DEFAULT_GATEWAY, data="")
         monkeypatch.setattr(GatewayClient, "status", silent)
-        monkeypatch.setattr(submit, "world_behind", behind)
+        monkeypatch.setattr(status_command, "world_behind", behind)
         result = invoke("status")
         assert (result.exit_code, "no answer" in result.stderr) == (NO_ANSWER, True)
         assert "the log is damaged" in result.stdout

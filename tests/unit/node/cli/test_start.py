@@ -102,11 +102,10 @@ def test_memory_of_large_objects_is_given_back_though_small_ones_came_after_them
 @pytest.mark.slow
 def test_every_command_is_listed_and_loaded_whole() -> None:
     for name in MODULES.values():
-        importlib.import_module(f"agentworld_node.cli.{name}")
+        importlib.import_module(name)
     groups = [str(group.name) for group in app.registered_groups]
     commands = [str(command.name or getattr(command.callback, "__name__", "")) for command in app.registered_commands]
     assert sorted([*groups, *commands]) == sorted(MODULES)
-    # The commands of this one come from two modules.
     assert "publish" in python("-m", "agentworld_node", "module", "--help").stdout
 
 

@@ -19,13 +19,10 @@ from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.signing import add_signature
 from agentworld_node.cli.app import FAILED, app
-from agentworld_node.cli.commands import consensus as writer_commands
 from agentworld_node.lease import handover
 from agentworld_node.lease.handover import PREPARE_WRITER
 from tests.unit.node.material import VALIDATORS, Material, now_ms, registrations, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world
-
-assert writer_commands.writer_app is not None, "importing it registers its commands"
 
 PATIENT_LEASE = LeaseConfig(duration_ms=120_000, renew_deadline_ms=90_000, retry_period_ms=20_000)
 """A lease that no test waits out, not even for a look at it: whoever writes next must have been told."""

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_node.cli.commands.verify import open_source
+from agentworld_node.cli.world_sources import open_source
 from agentworld_node.ledger import rebuild
 from agentworld_node.ledger.data_dir import DataFolder
 from agentworld_node.ledger.ledger import Ledger

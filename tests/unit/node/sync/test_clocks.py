@@ -16,7 +16,7 @@ from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import NotAvailable, TimedOut
 from agentworld_node.cli.commands.network import findings
 from agentworld_node.cli.commands.submit import _send
-from agentworld_node.cli.output import Output
+from agentworld_node.cli.formats import Output
 from agentworld_node.sync import clocks
 from tests.unit.node.material import PARAMETERS, Material, registrations, signer
 from tests.unit.node.running import MemoryWorld, eventually, memory_world

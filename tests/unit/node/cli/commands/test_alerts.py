@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
+from agentworld_node.cli import alert_requests
 from agentworld_node.cli.app import FAILED, app
-from agentworld_node.cli.commands import alerts as module
+from agentworld_node.cli.commands import dead_letters
 from tests.unit.node.alerts.test_redelivery import alerts, now_ms
 from tests.unit.node.running import MemoryWorld, RunningNode
 
@@ -31,7 +32,7 @@ async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> Runnin
     """A validator with three dead letters and its keys where a pod has them."""
     alone.material.write_settings({"replay": {"suspend": True}})
     (node,) = await alone.start("v0")
-    monkeypatch.setattr(module, "POD_KEYS", Path(node.node.config.key_folder))
+    monkeypatch.setattr(alert_requests, "POD_KEYS", Path(node.node.config.key_folder))
     found = node.node.alerts
     assert found is not None
     await found.delivery.change(found.delivery.queue.accept, alerts(3), ["log"], max_waiting=0, now_ms=now_ms())
@@ -61,8 +62,8 @@ async def test_dead_letters_are_shown_sent_again_and_dropped(letters: RunningNod
 async def test_a_list_says_what_it_leaves_out_and_letters_of_one_sink_can_be_dropped(
     letters: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "PAGE", 2)
-    monkeypatch.setattr(module, "MOST_LETTERS", 2)
+    monkeypatch.setattr(dead_letters, "PAGE", 2)
+    monkeypatch.setattr(dead_letters, "MOST_LETTERS", 2)
     cut = await run(letters, "dead-letters", "list", "--count", 1, "-o", "json")
     (first,) = json.loads(cut.stdout)
     assert f"these are 1 of 3 dead letters of v0; `--after {first['number']}` shows the next" in cut.stderr
@@ -86,7 +87,7 @@ async def test_alerts_are_counted_and_sinks_tested(letters: RunningNode, monkeyp
     assert "v0" in (await run(letters, "alerts", "list")).output
     assert await answer(letters, "alerts", "test") == [{"name": "log", "error": ""}]
     assert "took it" in (await run(letters, "alerts", "test")).output
-    monkeypatch.setattr(module, "POD_KEYS", Path("none"))
+    monkeypatch.setattr(alert_requests, "POD_KEYS", Path("none"))
     refused = await run(letters, "alerts", "test")
     assert (refused.exit_code, "run this in the pod of v0" in refused.output) == (FAILED, True)
     key = Path(letters.node.config.key_folder) / "g1.pem"

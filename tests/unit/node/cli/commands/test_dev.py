@@ -22,8 +22,8 @@ from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
 from agentworld_node.cli.commands.dev import own_folder, running_gateway
+from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import LocalWorld
-from agentworld_node.cli.output import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.commands.test_proposal import COUNTER, MANIFEST, done, here, node
 from tests.unit.node.cli.test_cli import Background, ada, background, invoke, material

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.event_text import SENTENCES, UNTOLD
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_node.cli.commands.follow import _COLOURS, sentence
+from agentworld_node.cli.event_lines import _COLOURS, sentence
 
 
 @pytest.mark.parametrize(

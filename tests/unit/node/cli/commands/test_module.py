@@ -12,7 +12,7 @@ from typer.testing import CliRunner, Result
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_node.cli import output
+from agentworld_node.cli import json_values
 from agentworld_node.cli.app import FAILED, USAGE, app
 from agentworld_node.cli.commands import module as modules
 from tests.unit.sandbox.wat import module
@@ -196,12 +196,12 @@ def test_a_state_needs_an_input_that_is_a_map(tmp_path: Path) -> None:
     ],
 )
 def test_the_json_form_of_a_value_stands_for_that_value(value: Any) -> None:
-    assert output.parse(json.dumps(output.render(value)), field="x") == value
+    assert json_values.parse(json.dumps(json_values.render(value)), field="x") == value
 
 
 def test_an_integer_of_more_than_64_bits_has_no_form() -> None:
     with pytest.raises(InvalidField):
-        output.parse(str(2**64), field="x")
+        json_values.parse(str(2**64), field="x")
 
 
 def test_the_hash_is_that_of_the_file() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
-from agentworld_node.cli.output import Output
+from agentworld_node.cli.formats import Output
 from agentworld_node.node import Node
 from tests.unit.node.cli.commands.test_proposal import done, gov, here, node, put_into_force
 from tests.unit.node.cli.test_cli import ada, background, invoke, material

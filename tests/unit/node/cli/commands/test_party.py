@@ -22,7 +22,7 @@ from agentworld_core.membership import party_cards
 from agentworld_core.membership.drafts import Draft, bare, read_draft
 from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
-from agentworld_node.cli.commands.governance import given_card
+from agentworld_node.cli.card_files import given_card
 from agentworld_node.supervisor import shared_genesis
 from agentworld_node.supervisor.processes import free_port
 from tests.unit.control.parties import Party, Shared, SharedChain, party
@@ -217,7 +217,7 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
         return Draft(document=shared.genesis)
 
     monkeypatch.setattr(shared_genesis.Meeting, "ask", answer_with_genesis)
-    monkeypatch.setattr("agentworld_node.cli.commands.party.up", lambda **_options: None)
+    monkeypatch.setattr("agentworld_node.cli.commands.join.up", lambda **_options: None)
     invitation = Invitation(world_id="aurora", genesis_hash=shared.pinned, peers=[f"127.0.0.1:{free_port()}"])
     result = run("join", invitation.text(), "--as", "di")
     assert result.exit_code == 0, result.output

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentworld_client.status import MemberRevocations, Reconciliation
-from agentworld_node.cli.commands.revocations import agreement
+from agentworld_node.cli.node_status import agreement
 
 NOON = 1_767_268_800_000
 

@@ -11,8 +11,8 @@ import pytest
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, GatewayError
 from agentworld_client.gateway import GatewayClient
+from agentworld_node.cli import proposals
 from agentworld_node.cli.app import FAILED
-from agentworld_node.cli.commands import proposal
 from agentworld_node.node import Node
 from tests.described import HARBOUR
 from tests.unit.node.cli.commands.test_proposal import done, gov, node, put_into_force
@@ -33,7 +33,7 @@ def propose(folder: Path, rules: str, version: str, gov: tuple[str, str]) -> int
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A busy machine takes longer to compile rules than the commands wait."""
-    monkeypatch.setattr(proposal, "connect", lambda url, **given: connect(url, **given | {"patience": 600}))
+    monkeypatch.setattr(proposals, "connect", lambda url, **given: connect(url, **given | {"patience": 600}))
 
 
 @pytest.fixture

@@ -15,9 +15,6 @@ from agentworld_core.codec import encode
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE, app
-from agentworld_node.cli.commands import inspect as inspecting
-from agentworld_node.cli.commands import verify
-from agentworld_node.cli.commands import verify as comparing
 from agentworld_node.ledger.blocks import GENESIS, put_bundle
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import BlobCorrupt
@@ -26,9 +23,6 @@ from tests.unit.client.chain_source import a_chain, forged
 from tests.unit.core.ledger.chains import Chain, with_fields
 from tests.unit.core.world.agents import action
 from tests.unit.node.storage.damage import flip_blob
-
-COMMANDS = (verify, comparing, inspecting)
-"""They register themselves when they are imported."""
 
 
 def invoke(*words: object) -> Result:

@@ -1,0 +1,79 @@
+"""Requests to the alerting subsystem of validators, for ``alerts`` and ``dead-letters``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from agentworld_client import keys as key_files
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.status import NodeStatus
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.alerts.commands import VALID_MS, AlertsCommand
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.membership.directory import find_member
+from agentworld_core.messages import Directory
+from agentworld_core.signing import Ed25519Signer, sign
+from agentworld_node.cli.local_worlds import local_worlds, node_url, world_behind
+from agentworld_node.keyring import KeyFolder
+from agentworld_node.supervisor.status import ANSWERING
+
+POD_KEYS = Path("/etc/agentworld/keys")
+"""Where the pod of a validator has its keys."""
+
+
+async def validator_urls(node: str | None, gateway: str, *, silent: bool = False) -> list[str]:
+    """Returns the addresses of the named node, or of the validators of a world that runs here, or else the gateway.
+
+    Those that do not answer are left out unless ``silent`` ones count too.
+    """
+    if node is not None:
+        return [await node_url(node)]
+    world = await world_behind(gateway)
+    nodes = [item for item in (() if world is None else world.nodes) if item.kind == "validator" and item.url]
+    return [item.url for item in nodes if silent or item.phase in ANSWERING] or [gateway]
+
+
+async def fetch_validator_status(url: str) -> NodeStatus:
+    async with GatewayClient(url) as client:
+        said = NodeStatus.from_json(await client.status())
+        if "validator" not in said.roles:
+            names = ", ".join(member.member_id for member in (await client.directory()).members)
+            remedy = f"ask a validator: {names}"
+            raise NotFound("only validators raise alerts", field="gateway", value=said.node_id, remedy=remedy)
+        return said
+
+
+async def send_alerts_command(
+    url: str, key: Path | None, *, action: int, letters: tuple[int, ...] = ()
+) -> dict[str, Any]:
+    """Has a node do something with its alerts, by a command that is signed with its own key."""
+    said = await fetch_validator_status(url)
+    async with GatewayClient(url) as client:
+        signer = _signer(said.node_id, await client.directory(), key)
+        order = AlertsCommand(
+            world_id=said.world_id,
+            node_id=said.node_id,
+            action=action,
+            letters=letters,
+            term=0,
+            last_ms=0,
+            prefer_capacity_evicted=False,
+            expires_at_ms=unix_ms() + VALID_MS,
+            key_id=signer.key_id,
+            signature=b"",
+        )
+        return await client.command_alerts(sign(order, signer))
+
+
+def _signer(node_id: str, directory: Directory, key: Path | None) -> Ed25519Signer:
+    if key is not None:
+        return key_files.load(key)
+    member = find_member(directory, node_id)
+    folders = [world.folder / "nodes" / node_id / "keys" for world in local_worlds()]
+    for folder in (*folders, POD_KEYS):
+        signer = KeyFolder(folder).choose(member.keys) if member is not None and folder.is_dir() else None
+        if signer is not None:
+            return signer
+    remedy = f"run this in the pod of {node_id}, or give --key with one of its signing keys"
+    raise InvalidField("is required: the keys of the node are not on this machine", field="--key", remedy=remedy)

@@ -1,0 +1,30 @@
+"""Output of the result of applying manifests, for ``up`` and ``apply``."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+
+from rich.markup import escape
+
+from agentworld_node.cli.app import Answer
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.output import errors
+from agentworld_node.supervisor.desired import Outcome
+
+
+def applied_answer(outcomes: Sequence[Outcome], notices: Sequence[str], *, dry_run: bool, then: str = "") -> Answer:
+    def for_people() -> None:
+        print_applied(outcomes, notices, " (dry run)" if dry_run else "")
+        if then:
+            print_line(then)
+
+    document = {"outcomes": [dataclasses.asdict(outcome) for outcome in outcomes], "notices": notices}
+    return Answer({**document, "dry_run": dry_run}, for_people)
+
+
+def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], remark: str = "") -> None:
+    for notice in notices:
+        errors.print(f"[yellow]note[/] {escape(notice)}")
+    for outcome in outcomes:
+        print_line(f"{outcome.kind.lower()}/{outcome.name} {outcome.change}{remark}")

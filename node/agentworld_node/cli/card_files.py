@@ -1,0 +1,32 @@
+"""Reading and writing of party cards.
+
+A card is the signed public identity of a party in a shared world: its name, keys and addresses.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from agentworld_client.util.files import write_whole
+from agentworld_client.util.os_errors import system_refused
+from agentworld_core.membership.party_cards import CARD, Card, read_card
+from agentworld_core.text_input import decode_text
+from agentworld_node.util.input_files import read_file
+
+MAX_CARD_BYTES = 1024 * 1024
+
+
+def given_card(given: str) -> Card:
+    """Returns the card in a file, or the one that was pasted."""
+    if CARD in given.lower() and len(given) > 255:
+        return read_card(given, field="CARD")
+    return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
+
+
+def write_card(made: Card) -> Path:
+    file = Path(f"{made.party}.card")
+    try:
+        write_whole(file, f"{made.text()}\n".encode())
+    except OSError as error:
+        raise system_refused(error, "the card cannot be written", path=file.absolute()) from error
+    return file

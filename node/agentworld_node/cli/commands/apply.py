@@ -1,0 +1,54 @@
+"""The ``agentworld apply`` command."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_core.errors import InvalidField
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.apply_results import applied_answer
+from agentworld_node.cli.formats import Output
+from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
+from agentworld_node.cli.world_choice import check_project, default_manifest_files, given, store_secrets
+from agentworld_node.supervisor.client import ControlClient, until_settled
+from agentworld_node.supervisor.desired import Applied
+from agentworld_node.supervisor.lockfile import running_supervisor
+
+
+@command(app)
+def apply(
+    filename: Annotated[list[Path] | None, MANIFEST_FILES] = None,
+    data: Data = None,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the world is as the manifests say.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
+    output: OutputOption = Output.table,
+) -> Answer:
+    """Change a world that runs on this machine: each object is created, configured or unchanged.
+
+    Without -f the manifests are those of world.yaml in this folder.
+    What may not be edited is refused with a sentence, and then nothing at all is applied.
+    """
+
+    async def change() -> Applied:
+        client = ControlClient(running_supervisor(choice.folder))
+        applied = await client.apply(choice.reading.given, dry_run=dry_run)
+        if dry_run:
+            return applied
+        lacking = store_secrets(choice)
+        if wait:
+            await until_settled(client)
+        return dataclasses.replace(applied, notices=(*applied.notices, *lacking))
+
+    files = filename or default_manifest_files()
+    if not files:
+        raise InvalidField("is required: there is no world.yaml in this folder", field="--file")
+    choice = given(files, data)
+    if data is None:
+        check_project(choice, ask=output is not Output.json and not dry_run)
+    applied = asyncio.run(change())
+    return applied_answer(applied.outcomes, [*choice.reading.notices, *applied.notices], dry_run=dry_run)

@@ -1,0 +1,48 @@
+"""The ``agentworld card`` command."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from agentworld_core.membership.addresses import is_loopback
+from agentworld_core.membership.parties import address_of
+from agentworld_core.membership.party_cards import Card
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.card_files import write_card
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.local_party import open_party
+from agentworld_node.cli.options import Addresses, Data
+from agentworld_node.cli.output import console, print_rows
+
+
+@command(app)
+def card(
+    name: Annotated[str | None, typer.Argument(help="The name of your party; default: that of this machine.")] = None,
+    address: Addresses = None,
+    data: Data = None,
+) -> Answer:
+    """Make the keys of a party, and write its card: who you are, signed by these keys. It is no secret.
+
+    Send it to who founds a world with you, or to any party of a world that is to admit you. Doing it again writes the
+    same card, or one with other addresses.
+    """
+    with open_party(name, data, address or []) as party:
+        return _card_answer(party.card())
+
+
+def _card_answer(made: Card) -> Answer:
+    file, rows = write_card(made), [(member.member_id, address_of(member) or None) for member in made.members]
+
+    def for_people() -> None:
+        print_rows(["Validator", "Address"], rows)
+        print_line(f"wrote {file}, the card of {made.party}, whose governance key is {made.governance.key_id}")
+        if not all(address for _, address in rows):
+            console.print("Without --address nobody can dial you: you have to reach a quorum of the others.")
+        for address in [address for _, address in rows if address and is_loopback(address)]:
+            print_line(f"warning: only this machine can dial {address}; parties elsewhere need another --address")
+        print_line("Send it to who founds the world, or found it yourself: agentworld found WORLD CARD…")
+
+    facts = {"party": made.party, "card": made.text(), "file": str(file), "governance_key_id": made.governance.key_id}
+    return Answer(facts, for_people)

@@ -1,0 +1,196 @@
+"""The ``agentworld compare`` command."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+from rich.text import Text
+
+from agentworld_client.audit.divergence import Comparison, Divergence, Verdict, compare
+from agentworld_client.audit.fork_comparison import Futures, compare_futures
+from agentworld_client.audit.state_summary import compare_outcomes
+from agentworld_client.errors import is_address, without_credentials
+from agentworld_client.source import WorldSource
+from agentworld_core.errors import AgentWorldError
+from agentworld_node.cli.app import NOT_VERIFIED, Answer, app, command
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, SourceOption
+from agentworld_node.cli.output import brief_text, console, outcome_text, print_pairs, print_rows, value_text
+from agentworld_node.cli.progress import Advance, progress_bar
+from agentworld_node.cli.verification import new_sandbox
+from agentworld_node.cli.world_sources import open_source
+
+
+@command(app, "compare")
+async def compare_(
+    other: Annotated[str, typer.Argument(metavar="OTHER", help="An address, a data folder or an archive.")],
+    *,
+    replay: Annotated[
+        bool, typer.Option("--replay", help="Also execute both blocks where they part, and say which one is right.")
+    ] = False,
+    up_to: Annotated[
+        int | None, typer.Option("--to", min=0, help="Last height to compare; default: the last that both have.")
+    ] = None,
+    rows: Annotated[
+        int,
+        typer.Option("--rows", min=0, help="Differences to show of each table; with 0 the states are not read at all."),
+    ] = 5,
+    source: SourceOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Find the first height, and the first action there, at which two sources of a world part.
+
+    Reads about log2(height) blocks of each and believes neither. Of a world and the one that `agentworld fork` made it
+    from, it finds the first action since then that is another one, or that came out otherwise. Of two
+    futures it then reads and verifies the newest states, and says what has become of both, in numbers and rows.
+
+    Exit codes: 0 they agree up to the last height that both have, 4 they part, or one contradicts itself; 3 no answer;
+    1 a source cannot be read; 2 wrong usage.
+    """
+    async with open_source(source or gateway) as one, open_source(other) as second:
+        with progress_bar("comparing") as advance:
+            futures = await compare_futures(one, second, progress=advance)
+            if futures is not None:
+                became = await _outcome(one, second, None, rows, advance)
+                return Answer(
+                    {**futures.as_dict(), "outcome": became},
+                    lambda: _print_futures(futures, became, sources=(source or gateway, other)),
+                    exit_code=0 if futures.parted is None else NOT_VERIFIED,
+                )
+            found = await compare(
+                one,
+                second,
+                replay=replay,
+                sandbox=new_sandbox() if replay else None,
+                up_to=up_to,
+                progress=advance,
+            )
+            became = None if found.divergence is None else await _outcome(one, second, up_to, rows, advance)
+    parted = None if found.divergence is None else found.divergence.as_dict()
+    facts = {"agreed": found.agreed, "compared": found.compared, "probes": found.probes, "divergence": parted}
+    return Answer(
+        {**facts, "outcome": became},
+        lambda: _print(found, (source or gateway, other), became),
+        exit_code=0 if parted is None else NOT_VERIFIED,
+    )
+
+
+async def _outcome(
+    one: WorldSource, other: WorldSource, up_to: int | None, rows: int, advance: Advance
+) -> dict[str, Any] | None:
+    """Returns what has become of two worlds, or why that is not known: where they part is worth saying without it."""
+    try:
+        return await compare_outcomes(one, other, up_to=up_to, most=rows, progress=advance) if rows else None
+    except AgentWorldError as error:
+        return {"error": error.as_dict()}
+
+
+def _print_outcome(found: dict[str, Any] | None, names: tuple[str, str]) -> None:
+    if found is None:
+        return
+    if error := found.get("error"):
+        says = ": ".join(str(error[name]) for name in ("field", "message", "remedy") if name in error)
+        console.print(Text(f"\nWhat became of them is not known: {says}"))
+        return
+    lines: list[tuple[object, ...]] = [("height", *found["heights"])]
+    for part in found["parts"]:
+        kind, *where = part["part"].split("/")
+        title = _PARTS[kind].format(*where)
+        if "counts" in part:
+            lines.append((Text(f"{title}: {part['differing']} not the same", "bold"), *part["counts"]))
+        else:
+            lines.append((Text(title, "bold"), "", ""))
+        for field in part.get("numbers", ()):
+            sums = [it and "{sum} in all, {least} to {most}".format(**it) for it in field["values"]]
+            lines.append((f"  {brief_text('.'.join(field['path']) or 'value')}", *sums))
+        for item in part["differences"]:
+            name = brief_text(f"{item['key']} {'.'.join(item['path'])}".strip() or "all of it")
+            values = (brief_text(item[side], 48) if side in item else None for side in ("one", "other"))
+            lines.append((f"  {name}", *values))
+        lines += [("  … --rows shows more", "", "")] if part["more"] else []
+    console.print()
+    print_rows(["What became of them", *names], lines)
+    if found["more_keys"]:
+        console.print(f"and {found['more_keys']} rows in further tables")
+    if not found["parts"]:
+        console.print("agents, objects and what modules keep are the same")
+
+
+_PARTS = {
+    "active": "modules", "agent": "agents", "object": "objects", "resource": "resources",
+    "modstate": "state of {}", "row": "{1} of {0}",
+}  # fmt: skip
+
+
+def _choose_titles(worlds: tuple[str, str], sources: tuple[str, str]) -> tuple[str, str]:
+    """Return distinct titles for two worlds. The runs of a paired study have one name, to get equal random numbers."""
+    if worlds[0] != worlds[1]:
+        return worlds
+    first, second = (without_credentials(source) if is_address(source) else source for source in sources)
+    if first == second:
+        first, second = "first", "second"
+    return f"{worlds[0]} ({first})", f"{worlds[1]} ({second})"
+
+
+def _print_futures(found: Futures, outcome: dict[str, Any] | None, *, sources: tuple[str, str]) -> None:
+    titles = _choose_titles(found.worlds, sources)
+    origin, (one, other) = found.origin, titles
+    pairs: list[tuple[str, object]] = [("the same up to", f"{origin.world_id}, height {origin.height}")]
+    if origin.world_id in found.worlds:
+        pairs = [("the same up to", f"{pairs[0][1]}, state root {origin.state_root}")]
+    elif not found.other_keys:  # only the earlier world could say whose keys they are
+        says = (
+            f"state root {origin.state_root}; {origin.world_id} has another one if a program gave its agents new keys"
+        )
+        pairs.append(("both begin with", says))
+    pairs += [("but for", "the keys of agents, as in a program")] if found.other_keys else []
+    for name, rules in zip(titles, found.modules, strict=True):
+        pairs += [(f"new rules of {name}", ", ".join(rules))] if rules else []
+    for module, values in found.parameters.items():
+        says = ", ".join(f"{name} is {it[0]} in {one} and {it[1]} in {other}" for name, it in values.items())
+        pairs.append(
+            ("rules differ only in" if found.only_parameters else "rules differ, also in", f"{module}: {says}")
+        )
+    pairs.append(("alike since then", f"{found.alike} actions, with what came of them"))
+    for name, deed in zip(titles, found.parted or (), strict=False):
+        action = deed.as_dict()
+        does = f"{action['actor_id']} {action['kind']} {value_text(action['payload'], limit=66)}"
+        pairs.append((f"then {name}", f"height {action['height']}: {does}: {outcome_text(action)}"))
+    print_pairs("Two futures" if found.parted else "Two futures, the same so far", pairs)
+    _print_outcome(outcome, titles)
+
+
+def _print(found: Comparison, names: tuple[str, str], outcome: dict[str, Any] | None) -> None:
+    parted = found.divergence
+    if parted is None:
+        console.print(f"The same up to height {found.agreed} (heights compared: {found.probes})")
+        return
+    pairs: list[tuple[str, object]] = [
+        ("the same up to", f"height {found.agreed}, block {parted.parent_hash}"),
+        ("one", f"{names[0]}: block {parted.block_hashes[0]}, state root {parted.state_roots[0]}"),
+        ("the other", f"{names[1]}: block {parted.block_hashes[1]}, state root {parted.state_roots[1]}"),
+        ("fields that differ", ", ".join(parted.fields)),
+        ("first action", _action(parted)),
+    ]
+    pairs += [
+        (f"executed: {name}", _verdict(verdict))
+        for name, verdict in zip(("one", "the other"), parted.verdicts, strict=False)
+    ]
+    title = f"They part at height {parted.height} (found by comparing {found.probes} of {found.compared} heights)"
+    print_pairs(title, pairs)
+    _print_outcome(outcome, ("one", "the other"))
+
+
+def _action(parted: Divergence) -> str:
+    if parted.position >= 0:
+        one, other = (action or "nothing" for action in parted.actions)
+        return f"the batches differ from position {parted.position} on: one has {one}, the other {other}"
+    if parted.difference is not None:
+        return str(parted.difference)
+    return "the batches are the same; the sources do not show their journals and receipts, or these are the same too"
+
+
+def _verdict(verdict: Verdict) -> str:
+    if verdict.right:
+        return "right: execution and the quorum's certificate agree"
+    return verdict.error if verdict.difference is None else f"{verdict.error}; {verdict.difference}"

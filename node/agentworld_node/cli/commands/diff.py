@@ -1,0 +1,72 @@
+"""The ``agentworld diff`` command."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+from rich.text import Text
+
+from agentworld_client.audit.inspector import check_trusted
+from agentworld_client.audit.state_diff import KeyChange, changes_between
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
+from agentworld_node.cli.output import brief_text, console, print_rows
+from agentworld_node.cli.progress import progress_bar
+from agentworld_node.cli.world_sources import open_source
+
+
+@command(app)
+async def diff(
+    start: Annotated[int, typer.Argument(metavar="HEIGHT", min=0, help="The state after this height; 0: the genesis.")],
+    end: Annotated[int, typer.Argument(metavar="HEIGHT", min=0, help="The state to compare it with.")],
+    *,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Also show counters and used nonces (JSON always has them).")
+    ] = False,
+    genesis_hash: GenesisHash = None,
+    source: SourceOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Show what changed in the state between two heights, and the last event that touched each key.
+
+    Both states are rebuilt from journals whose hashes, certificates and state roots are checked; the source is not
+    believed. Exit code 4 names the first height that is wrong.
+    """
+    async with open_source(source or gateway) as place:
+        genesis = await check_trusted(place, genesis_hash)
+        with progress_bar("replaying journals") as advance:
+            found = await changes_between(place, genesis, start, end, progress=advance)
+
+    def for_people() -> None:
+        shown = [item for item in found.keys if everything or item.group not in ("meta", "near", "nonce", "rows")]
+        console.print(f"[bold]Height {start} to {end}[/]: state root {found.from_root} to {found.to_root}")
+        if shown:
+            columns = ["", "Key", "What", "Events", "Last event", "Height", "Action"]
+            print_rows(columns, [_change_row(item) for item in shown])
+        elif not found.keys:
+            console.print("nothing changed")
+        if hidden := len(found.keys) - len(shown):
+            console.print(f"[dim]and {hidden} keys of counters and used nonces; --all shows them[/]")
+
+    return Answer(found.as_dict(), for_people)
+
+
+def _change_row(item: KeyChange) -> tuple[object, ...]:
+    sign = {"added": Text("+", "green"), "removed": Text("-", "red"), "changed": Text("~", "yellow")}[item.change]
+    last = item.last
+    action = last.action_id or None
+    return sign, item.key, _what(item), item.events, last.kind, last.height, action
+
+
+def _what(item: KeyChange) -> str:
+    """Returns the fields that differ, or the whole value of what was added or removed."""
+    if isinstance(item.before, dict) and isinstance(item.after, dict):
+        names = [name for name in item.after if item.before.get(name) != item.after[name]]
+        return ", ".join(
+            f"{name}: {brief_text(item.before.get(name))} → {brief_text(item.after[name])}" for name in names
+        )
+    value = item.after if item.before is None else item.before
+    if isinstance(value, dict):
+        return ", ".join(f"{name}: {brief_text(part)}" for name, part in value.items())
+    return brief_text(value)

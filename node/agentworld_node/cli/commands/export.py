@@ -1,0 +1,45 @@
+"""The ``agentworld export`` command."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_client.audit.export import export as export_archive
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, SourceOption
+from agentworld_node.cli.output import print_pairs
+from agentworld_node.cli.progress import progress_bar
+from agentworld_node.cli.verification import new_sandbox
+from agentworld_node.cli.world_sources import open_source
+
+
+@command(app)
+async def export(
+    file: Annotated[Path, typer.Argument(help="The archive to write; it must not exist.")],
+    *,
+    height: Annotated[
+        int | None, typer.Option("--to", "--height", min=0, help="Last height; default: the newest.")
+    ] = None,
+    genesis_hash: GenesisHash = None,
+    source: SourceOption = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:
+    """Write a world up to a height into one archive, replaying it, so that only what is right is exported.
+
+    The archive is a plain tar file with fixed bytes: the same blocks and certificates give the same hash.
+    """
+    async with open_source(source or gateway) as place:
+        with progress_bar("exporting") as advance:
+            report = await export_archive(
+                place,
+                file,
+                height=height,
+                trusted_genesis=genesis_hash,
+                sandbox=new_sandbox(),
+                progress=advance,
+            )
+    facts = report.as_dict()
+    return Answer(facts, lambda: print_pairs("Exported", [(name.replace("_", " "), facts[name]) for name in facts]))

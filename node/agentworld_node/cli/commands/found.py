@@ -1,0 +1,117 @@
+"""The ``agentworld found`` command."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Annotated, cast
+
+import typer
+
+from agentworld_client.util.clock import unix_ms
+from agentworld_control.party import build_invitation
+from agentworld_core.errors import InvalidField, TooLarge
+from agentworld_core.ids import check_id
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.resources import World
+from agentworld_core.membership.drafts import Draft, bare, read_draft, same_document
+from agentworld_core.membership.parties import address_of
+from agentworld_core.membership.party_cards import Card
+from agentworld_core.messages import Genesis
+from agentworld_core.planning.genesis import shared_genesis
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.card_files import given_card
+from agentworld_node.cli.commands.up import up
+from agentworld_node.cli.draft_files import prepared
+from agentworld_node.cli.formats import Output
+from agentworld_node.cli.founding import check_founder, create_wait_reporter, print_genesis, print_note
+from agentworld_node.cli.local_party import empty_world_manifest, open_party
+from agentworld_node.cli.local_worlds import local_worlds
+from agentworld_node.cli.options import CardArgument, Data, Detach, OutputOption, Port, Threshold
+from agentworld_node.supervisor.manifests import first_modules, parse_documents, read_manifests
+from agentworld_node.supervisor.shared_genesis import MAX_DRAFT_BYTES, meeting
+from agentworld_node.supervisor.world_dir import WorldFolder
+
+
+@command(app)
+def found(
+    world: Annotated[str, typer.Argument(help="The id of the new world.")],
+    cards: Annotated[list[str], CardArgument],
+    *,
+    threshold: Threshold = None,
+    filename: Annotated[
+        list[Path] | None,
+        typer.Option("--file", "-f", metavar="FILE", help="The manifest of a World, for its rules, state and pace."),
+    ] = None,
+    data: Data = None,
+    port: Port = None,
+    detach: Detach = False,
+    output: OutputOption = Output.table,
+) -> Answer | None:
+    """Found a world with the parties of these cards, yours among them, and run your part of it.
+
+    It prints an invitation for the others, and waits until enough of them have signed the genesis by joining. Where no
+    card is of this machine, it writes the genesis for `agentworld governance sign`.
+    """
+    given = [given_card(item) for item in cards]
+    make = _genesis_maker(check_id(world, field="WORLD"), given, threshold, filename or [])
+    draft = make(unix_ms())
+    if not any(address_of(member) for one in given for member in one.members):
+        remedy = "one at least makes it again: agentworld card --address HOST:PORT"
+        raise InvalidField("none has an address, so the parties cannot reach each other", field="CARD", remedy=remedy)
+    print_genesis(draft)
+    folder = _folder_of(given, data)
+    if folder is None:
+        print_note(
+            "No card is of this machine. If you are a party, give yours too; this genesis is for Kubernetes alone."
+        )
+        return prepared(draft, None)
+    with open_party(None, folder, [], new=True) as party:
+        # The invitation that was sent before an interruption stays good.
+        if begun := party.home.unsigned().get(draft.file_name):
+            copy = read_draft(begun, file=draft.file_name)
+            draft = copy if same_document(copy, make(cast("Genesis", copy.document).created_at_ms)) else draft
+        genesis = cast("Genesis", draft.document)
+        check_founder(party, draft)
+        invitation = build_invitation(genesis.directory, genesis_hash(bare(genesis)))
+        print_note(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
+
+        async def collect() -> Genesis:
+            async with meeting(party.home, party.topology, invitation.peers) as met:
+                return await met.collect(draft, waits=create_wait_reporter())
+
+        party.begin(asyncio.run(collect()), invitation.peers)
+    return up(data=folder, port=port, detach=detach, output=output)
+
+
+def _folder_of(cards: Sequence[Card], data: Path | None) -> Path | None:
+    """Returns the folder of the first party here that one of the cards is of."""
+    folders = [data] if data else [world.folder for world in local_worlds()]
+    held = {signer.key_id: folder for folder in folders for signer in WorldFolder(folder).all_signers()}
+    found = next((held[card.governance.key_id] for card in cards if card.governance.key_id in held), None)
+    if found is None and data is not None:
+        raise InvalidField("is the party of none of the cards", field="--data", value=data, remedy="give its card too")
+    return found
+
+
+def _genesis_maker(
+    world_id: str, cards: Sequence[Card], threshold: int | None, files: Sequence[Path]
+) -> Callable[[int], Draft]:
+    """Returns what makes the genesis of a time; manifests and modules are read once."""
+    reading = read_manifests(files) if files else parse_documents([("", empty_world_manifest(world_id))])
+    worlds = [item for item in reading.given if isinstance(item.resource, World)]
+    if len(worlds) != 1:
+        raise InvalidField("must hold one World", field="--file", value=", ".join(map(str, files)))
+    modules, given = first_modules(worlds[0], reading.config_maps), cast("World", worlds[0].resource)
+    world = dataclasses.replace(given, spec=dataclasses.replace(given.spec, world_id=world_id))
+
+    def make(now_ms: int) -> Draft:
+        genesis = shared_genesis(world, cards, threshold=threshold, created_at_ms=now_ms, modules=modules)
+        draft = Draft(document=genesis, names={card.governance.key_id: card.party for card in cards})
+        if len(draft.encode()) > MAX_DRAFT_BYTES:
+            raise TooLarge(f"the genesis of a shared world has {MAX_DRAFT_BYTES} bytes at most", field="--file")
+        return draft
+
+    return make

@@ -1,0 +1,43 @@
+"""The ``agentworld import`` command."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.options import NODE_DATA, GenesisHash
+from agentworld_node.cli.output import console
+from agentworld_node.cli.progress import progress_bar
+from agentworld_node.cli.verification import new_sandbox, print_verification_report
+from agentworld_node.ledger.archive_import import import_archive
+
+
+@command(app, "import")
+async def import_(
+    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` has written.")],
+    data: Annotated[
+        Path, typer.Option(*NODE_DATA, "-d", metavar="FOLDER", help="The data folder to make; it must be new or empty.")
+    ],
+    genesis_hash: GenesisHash = None,
+) -> Answer:
+    """Make the data folder of a node from an archive; everything is verified and replayed before it is put in place.
+
+    `inspect`, `verify`, `diff` and `export` read it. It has no keys and no votes, so a validator that starts from it
+    first recovers its votes from the other members. If the command is interrupted, run it again: it resumes.
+    """
+    with progress_bar("importing") as advance:
+        report = await import_archive(file, data, trusted_genesis=genesis_hash, sandbox=new_sandbox(), progress=advance)
+
+    def for_people() -> None:
+        print_verification_report(report, pinned=genesis_hash is not None)
+        console.print(
+            f"look at it: agentworld inspect state meta --source {shlex.quote(str(data))}\n"
+            "no block can be added to it: an archive holds no keys; a world goes on from its own folder, with `up`",
+            markup=False,
+        )
+
+    return Answer(report.as_dict(), for_people)

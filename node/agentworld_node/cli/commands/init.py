@@ -1,0 +1,29 @@
+"""The ``agentworld init`` command."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_client.util.files import write_whole
+from agentworld_core.errors import InvalidField
+from agentworld_core.ids import check_id
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.world_choice import DEFAULT_NAME, FILE, TEMPLATE
+
+
+@command(app)
+def init(world: Annotated[str, typer.Argument(help="The name of the World.")] = DEFAULT_NAME) -> Answer:
+    """Write world.yaml, the manifests of a small world, into the current folder, to edit them and run them."""
+    path = Path(FILE).absolute()
+    text = TEMPLATE.format(name=check_id(world, field="WORLD"))
+    try:
+        write_whole(path, text.encode(), replace=False)
+    except FileExistsError as error:
+        raise InvalidField("is there already", field=FILE, value=path, remedy="edit it, or move it away") from error
+    except OSError as error:
+        raise InvalidField(f"cannot be written: {error.strerror}", field=FILE, value=path) from error
+    return Answer({"file": str(path)}, lambda: print_line(f"wrote {path}\nrun it: agentworld up"))

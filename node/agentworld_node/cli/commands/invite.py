@@ -1,0 +1,35 @@
+"""The ``agentworld invite`` command."""
+
+from __future__ import annotations
+
+import dataclasses
+
+import yaml
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_control.party import build_invitation
+from agentworld_core.errors import InvalidField
+from agentworld_core.membership.directory import is_shared
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
+
+
+@command(app)
+async def invite(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+    """Print the invitation to a shared world: which one it is, and where. It is no secret, and admits nobody."""
+    async with GatewayClient(gateway) as client:
+        directory, status = await client.directory(), await client.status()
+    if not is_shared(directory):
+        remedy = "`agentworld share` lets others look and play; `agentworld found` makes a world that they run with you"
+        raise InvalidField("belongs to one home", field="world", value=directory.world_id, remedy=remedy)
+    invitation = build_invitation(directory, status["genesis_hash"])
+    spec = {"worldId": invitation.world_id, "join": {"genesisHash": invitation.genesis_hash, "peers": invitation.peers}}
+
+    def for_people() -> None:
+        print_line(
+            f"agentworld join {invitation.text()}\n\nOn Kubernetes, in a World that has the name of the party:\n"
+        )
+        print_line(yaml.safe_dump({"spec": spec}, sort_keys=False).rstrip())
+
+    return Answer({"invitation": invitation.text(), **dataclasses.asdict(invitation)}, for_people)

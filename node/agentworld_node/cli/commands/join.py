@@ -1,0 +1,124 @@
+"""The ``agentworld join`` command."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import Annotated, cast
+
+import typer
+
+from agentworld_client import clock_skew
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.codec import encode
+from agentworld_core.errors import InvalidField
+from agentworld_core.ledger.early_votes import EarlyVotes
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.drafts import bare
+from agentworld_core.membership.party_cards import Invitation, read_invitation
+from agentworld_core.messages import Genesis
+from agentworld_core.planning.genesis import check_shared
+from agentworld_node.cli.app import FAILED, Answer, app, command
+from agentworld_node.cli.card_files import write_card
+from agentworld_node.cli.commands.up import up
+from agentworld_node.cli.formats import Output
+from agentworld_node.cli.founding import check_founder, create_wait_reporter, print_genesis, print_note
+from agentworld_node.cli.local_party import Party, find_party_dir, open_party
+from agentworld_node.cli.options import Addresses, Data, Detach, OutputOption, Port
+from agentworld_node.supervisor.genesis_replacement import set_aside_genesis_data
+from agentworld_node.supervisor.lockfile import Lock
+from agentworld_node.supervisor.shared_genesis import meeting
+from agentworld_node.supervisor.world_dir import write_file
+
+ReplaceGenesis = Annotated[
+    bool,
+    typer.Option(
+        "--replace-genesis",
+        help="Repair GenesisMismatch: switch a stopped party without blocks to the invitation's copy of its genesis.",
+    ),
+]
+
+
+@command(app)
+def join(
+    invitation: Annotated[list[str], typer.Argument(help="The word that begins with aw1.")],
+    *,
+    name: Annotated[
+        str | None,
+        typer.Option("--as", metavar="NAME", help="The name of your party; default: of your card, or of this machine."),
+    ] = None,
+    address: Addresses = None,
+    replace_genesis: ReplaceGenesis = False,
+    data: Data = None,
+    port: Port = None,
+    detach: Detach = False,
+    output: OutputOption = Output.table,
+) -> Answer | None:
+    """Run your part of a shared world, and of no other than the invitation names.
+
+    It lists the founders, and which have signed or voted. As a founder you sign its genesis. Else you follow the
+    world and get a card, and your validator votes once the others have admitted that.
+    """
+    invited = read_invitation(" ".join(invitation), field="INVITATION")
+    if replace_genesis:
+        with open_party(name, data, address or []) as party:
+            _replace_genesis(party, invited)
+        return up(data=party.home.folder, port=port, detach=detach, output=output)
+    if not (name or data):
+        data = find_party_dir(new=True, invited_to=invited.genesis_hash)
+    with open_party(name, data, address or [], new=True) as party:
+
+        async def agree() -> tuple[Genesis, bool]:
+            async with meeting(party.home, party.topology, invited.peers) as met:
+                draft = await met.ask(invited)
+                votes = await met.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
+                print_genesis(draft, votes)
+                for skew in await met.compare_clocks(cast("Genesis", draft.document).directory):
+                    print_note(f"warning: {skew}; {clock_skew.REMEDY}")
+                is_founder = check_founder(party, draft)
+                if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
+                    raise typer.Exit(FAILED)
+                return await met.agree(invited, draft, waits=create_wait_reporter()), is_founder
+
+        genesis, is_founder = asyncio.run(agree())
+        party.begin(genesis, invited.peers)
+        if not is_founder:
+            file = write_card(party.card())
+            print_note(
+                f"You vote once you are admitted. Send {file} to any party, for `agentworld governance prepare admit`."
+                " If you were admitted before and have restored your keys, skip this."
+            )
+    return up(data=party.home.folder, port=port, detach=detach, output=output)
+
+
+def _replace_genesis(party: Party, invitation: Invitation) -> None:
+    """Switch a party to a copy of its genesis with other signatures. The replaced files are kept."""
+    home, old = party.home, party.home.genesis()
+    if old is None:
+        raise InvalidField("has no genesis to replace", field=str(home.folder), remedy="leave --replace-genesis out")
+    if invitation.genesis_hash == genesis_hash(bare(old)):
+        remedy = "ask a party that has the agreed genesis for the output of `agentworld invite`"
+        raise InvalidField("is that of the founding, which fits every copy", field="INVITATION", remedy=remedy)
+
+    async def fetch() -> Genesis:
+        async with meeting(home, party.topology, invitation.peers) as met:
+            return cast("Genesis", (await met.ask(invitation)).document)
+
+    lock = Lock(home.folder)
+    lock.acquire()
+    try:
+        new = old if invitation.genesis_hash == genesis_hash(old) else asyncio.run(fetch())
+        if bare(new) != bare(old):
+            remedy = "to join it as a new party, leave --replace-genesis out and choose another name with --as"
+            raise InvalidField("is for another world, not for a copy of this one", field="INVITATION", remedy=remedy)
+        if new != old:
+            check_shared(new, world_id=old.world_id, pinned=invitation.genesis_hash)
+            backup_dir = home.folder / f"replaced-genesis-{unix_ms()}"
+            set_aside_genesis_data(sorted(home.folder.glob("nodes/*/data")), backup_dir)
+            write_file(backup_dir / home.genesis_file.name, encode(old))
+            write_file(home.genesis_file, encode(new))
+            print_note(f"The genesis is now {invitation.genesis_hash}. The replaced files are in {backup_dir}.")
+        # If the command is interrupted before this step, `up` refuses to start, and repeating the command completes it.
+        party.pin(new, invitation.peers)
+    finally:
+        lock.release()

@@ -1,0 +1,23 @@
+"""The ``agentworld list`` command."""
+
+from __future__ import annotations
+
+from agentworld_node.cli.app import Answer, app, command
+from agentworld_node.cli.local_worlds import local_worlds
+from agentworld_node.cli.output import print_rows
+
+
+@command(app, "list")
+def list_worlds() -> Answer:
+    """List the worlds of this machine that you have run, and which of them run now."""
+    worlds = local_worlds()
+    rows = [(item.name, "running" if item.running else "stopped", item.gateway, item.folder) for item in worlds]
+    return Answer(
+        [
+            {"world": item.name, "running": item.running, "gateway": item.gateway, "data": str(item.folder)}
+            for item in worlds
+        ],
+        lambda: print_rows(
+            ["World", "State", "Gateway", "Data"], rows, empty="there is no world yet; `agentworld up` makes one"
+        ),
+    )

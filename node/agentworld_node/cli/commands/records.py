@@ -1,0 +1,50 @@
+"""The ``agentworld records`` command."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.mcp.transcript import check, state_reader
+from agentworld_client.util.os_errors import reason_of
+from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
+from agentworld_node.cli.app import NOT_VERIFIED, Answer, app, command
+from agentworld_node.cli.formats import Output
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption, SourceOption
+from agentworld_node.cli.output import print_error, print_rows
+from agentworld_node.cli.world_sources import open_source
+
+
+@command(app)
+async def records(
+    files: Annotated[
+        list[Path], typer.Argument(metavar="FILE…", help="Files or folders of `agentworld mcp --record`.")
+    ],
+    gateway: Gateway = DEFAULT_GATEWAY,
+    output: OutputOption = Output.table,
+    source: SourceOption = None,
+) -> Answer:
+    """Check records of what models read and did: their hashes, and each action, against the ledger.
+
+    The ledger is that of --gateway, or the archive or data folder of --source.
+
+    Exit code 4 when a record is not the one that its agent has sealed. Unsealed lines are those behind the last hash.
+    """
+    found: list[dict[str, Any]] = []
+    files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]
+    async with open_source(source) if source else GatewayClient(gateway) as ledger:
+        read_state = await state_reader(ledger)
+        try:
+            found += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
+        except OSError as error:
+            remedy = "name a file AGENT.jsonl, or a folder that has some"
+            raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
+        except (HashMismatch, WrongWorld) as error:
+            print_error(error, output)
+            raise typer.Exit(NOT_VERIFIED) from None
+    rows = [[one[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for one in found]
+    columns = ["File", "Agent", "Sealed lines", "Actions", "Unsealed lines", "Hash in object"]
+    return Answer({"records": found}, lambda: print_rows(columns, rows))

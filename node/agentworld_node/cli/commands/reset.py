@@ -1,0 +1,77 @@
+"""The ``agentworld reset`` command."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import urlsplit
+
+import typer
+
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_node.cli.app import FAILED, Answer, app, command
+from agentworld_node.cli.formats import print_line
+from agentworld_node.cli.local_worlds import LocalWorld, local_world, project_of, words_for
+from agentworld_node.cli.options import DEFAULT_GATEWAY, Data
+from agentworld_node.cli.output import errors
+from agentworld_node.cli.supervision import clear_world
+from agentworld_node.cli.world_choice import choose
+from agentworld_node.supervisor.client import stop_world
+from agentworld_node.supervisor.lockfile import is_running
+from agentworld_node.supervisor.world_dir import WorldFolder
+
+
+@command(app)
+def reset(
+    world: Annotated[str | None, typer.Argument(help="The World's name; not needed when there is one.")] = None,
+    data: Data = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+) -> Answer:
+    """Start a world over: stop it, delete its blocks and its keys for good, keep its manifests."""
+    found = _world_to_reset(world, data)
+    if WorldFolder(found.folder).last_directory() is not None:
+        says = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
+        remedy = f"to leave, have the others sign `agentworld governance prepare remove {found.name}`"
+        raise InvalidField(says, field="WORLD", value=found.name, remedy=remedy)
+    if not yes:
+        _confirm(found)
+    if is_running(found.folder):
+        asyncio.run(stop_world(found.folder))
+    left = clear_world(found.folder)
+    port = "" if found.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(found.gateway).port}"
+    says = f"deleted; start over with: agentworld up {words_for(found.folder)}{port}"
+    if left:
+        says = f"left alone, because it is not of a world: {', '.join(left)}\n{says}"
+    return Answer({"status": "reset", "data": str(found.folder), "left": left}, lambda: print_line(says))
+
+
+def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
+    choice = choose(name, [], data)
+    found = local_world(choice.folder)
+    if found is None:
+        raise NotFound("there is no world", field="--data", value=choice.folder, remedy="see `agentworld list`")
+    if data is None and choice.project not in ("", project_of(found.folder)):
+        remedy = f"if you mean it: agentworld reset {words_for(found.folder)}"
+        raise InvalidField("has not been run from this folder", field="WORLD", value=found.name, remedy=remedy)
+    return found
+
+
+def _confirm(world: LocalWorld) -> None:
+    """Asks whether a world may be deleted, and says what goes; ends the command unless it may."""
+    keys = len(list(world.folder.glob("keys/*/g*.pem")))
+    nodes = len(list(world.folder.glob("nodes/*/data")))
+    errors.print(
+        f"The world {world.name} in {world.folder}{', which runs,' if world.running else ''} is to start over.\n"
+        f"This deletes for good: its genesis, the blocks of its {nodes} nodes, and its {keys} private keys,"
+        " those of its governance too.\nIts manifests stay, and so do the keys of agents, which are yours.",
+        markup=False,
+    )
+    refusal = "nothing was deleted"
+    try:
+        if typer.confirm("Delete them?", err=True):
+            return
+    except typer.Abort:
+        refusal = "there was no answer, and nothing was deleted; --yes does not ask"
+    errors.print(refusal)
+    raise typer.Exit(FAILED)

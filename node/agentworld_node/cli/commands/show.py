@@ -1,0 +1,45 @@
+"""The ``agentworld show`` command."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_core.errors import AgentWorldError
+from agentworld_node.cli.app import app, command
+from agentworld_node.cli.embedded_node import OPTION_BY_FIELD, prepare_node_process
+from agentworld_node.cli.formats import Output, print_json, print_line
+from agentworld_node.cli.options import OutputOption
+
+
+@command(app)
+async def show(
+    file: Annotated[Path, typer.Argument(help="An archive that `agentworld export` or `World.export` has written.")],
+    *,
+    port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
+    output: OutputOption = Output.table,
+) -> None:
+    """Look at an archive in a browser, on the page of a world, until Ctrl-C.
+
+    Every block is verified and executed again; the page is there at once, and follows.
+    """
+    from agentworld_node import playback
+
+    prepare_node_process()
+
+    def ready(url: str) -> None:
+        if output is Output.json:
+            print_json({"gateway": url})
+        else:
+            print_line(f"see it in a browser, until Ctrl-C: {url}")
+
+    try:
+        await playback.show(playback.piped() if str(file) == "-" else playback.archived(file), port, ready)
+    except asyncio.CancelledError:
+        return
+    except AgentWorldError as error:
+        error.field = OPTION_BY_FIELD.get(error.field or "", error.field)
+        raise

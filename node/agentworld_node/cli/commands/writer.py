@@ -1,0 +1,60 @@
+"""The ``agentworld writer`` command."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.util.clock import unix_ms
+from agentworld_core.ordering.lease import WriterTransfer, check_has_lease
+from agentworld_core.signing import add_signature
+from agentworld_node.cli.app import Answer, command, command_group
+from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, Gateway
+from agentworld_node.cli.output import console
+
+VALID_MS = 60_000
+
+writer_app = command_group("writer", "Choose the writer, which orders the actions.")
+
+
+@command(writer_app, "transfer")
+async def transfer(
+    to: Annotated[str, typer.Option("--to", help="The validator that is to be the writer, by its id.")],
+    key: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--key", "-k",
+            help=f"A governance key file; may be repeated. {KEY_OPTIONAL_HELP}",
+        ),
+    ] = None,
+    gateway: Gateway = DEFAULT_GATEWAY,
+) -> Answer:  # fmt: skip
+    """Hand the writer lease to a validator: no action is lost or doubled, and blocks go on at once.
+
+    It is refused when the validator is no member, not in touch with the writer, not ready, or behind.
+    """
+    async with GatewayClient(gateway, patience=0) as client:
+        check_has_lease((await client.genesis()).parameters)
+        directory, before = await client.directory(), await client.writer()
+        if before["holder_id"] == to:
+            says = f"{to} writes, term {before['term']}, as before"
+            return Answer({"from": to, **before, "took_ms": 0}, lambda: console.print(says))
+        request = WriterTransfer(
+            world_id=directory.world_id,
+            target_id=to,
+            term=before["term"],
+            expires_at_ms=unix_ms() + VALID_MS,
+            signatures=(),
+        )
+        for signer in governance_signers(key or [], gateway, directory):
+            request = add_signature(request, signer)
+        began = time.monotonic()
+        after = await client.transfer_writer(request)
+    done = {"from": before["holder_id"], **after, "took_ms": int((time.monotonic() - began) * 1000)}
+    moved = f"from {done['from']} in {done['took_ms']} ms"
+    return Answer(done, lambda: console.print(f"{done['holder_id']} writes, term {done['term']}, {moved}"))

@@ -1,0 +1,35 @@
+"""Comparison of two membership directories, for ``directory diff`` and the signing prompt."""
+
+from __future__ import annotations
+
+from agentworld_core.membership.directory import governance_of, quorum_weight
+from agentworld_core.membership.parties import address_of, party_of
+from agentworld_core.messages import Directory
+
+
+def diff_directories(one: Directory | None, other: Directory) -> list[dict[str, str | None]]:
+    """Returns what differs between two directories, fact by fact; all of the other one where there is none."""
+    before, after = {} if one is None else _contents(one), _contents(other)
+    return [
+        {"what": name, "before": before.get(name), "after": after.get(name)}
+        for name in sorted(before.keys() | after.keys())
+        if before.get(name) != after.get(name)
+    ]
+
+
+def _contents(directory: Directory) -> dict[str, str]:
+    """Returns what a directory says, by the name of each fact."""
+    found = {
+        "fault model": directory.fault_model,
+        "governance threshold": str(directory.governance_threshold),
+        "quorum": str(quorum_weight(directory)),
+        "rules of actions": str(directory.rules or "as before"),
+    }
+    for member in directory.members:
+        found[f"member {member.member_id}"] = f"weight {member.weight}, peer {member.peer_id or 'unknown'}"
+        if party_of(member):
+            found[f"member {member.member_id}, governance key"] = governance_of(member)
+            found[f"member {member.member_id}, address"] = address_of(member) or "none"
+        found |= {f"member {member.member_id}, key {key.key_id}": f"generation {key.generation}" for key in member.keys}
+    found |= {f"governance key {key.key_id}": f"generation {key.generation}" for key in directory.governance}
+    return found | {f"revoked key {item.key_id}": f"by statement {item.statement}" for item in directory.revoked}

@@ -1,0 +1,106 @@
+"""Storage of drafts in files, and the instructions printed afterwards.
+
+A draft is a governance document (a genesis, a membership directory or a revocation) that is collecting signatures.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from pathlib import Path
+
+from agentworld_client.util.files import write_whole
+from agentworld_core.errors import InvalidField
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.membership.directory import trusted_key_ids
+from agentworld_core.membership.drafts import Draft, read_draft, same_document
+from agentworld_core.messages import Directory, Genesis, Revocation
+from agentworld_node.cli.app import Answer
+from agentworld_node.cli.local_worlds import local_worlds
+from agentworld_node.cli.output import console, print_pairs
+from agentworld_node.cli.signing_prompt import print_risks
+from agentworld_node.supervisor.world_dir import UNSIGNED, locked
+
+ONE_GENESIS = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
+
+
+def write_draft(path: Path, draft: Draft) -> Draft:
+    """Write a document to a file, and return the document that the file then holds.
+
+    If the file holds a complete copy of the same genesis, it stays unchanged. Others may have completed that copy while
+    this signer was reading the prompt, and parties may be using its hash already.
+    """
+    try:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        # There the home of a world writes too.
+        with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
+            stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
+            if stored is not None and stored.is_final and same_document(stored, draft):
+                return stored
+            write_whole(path, draft.encode(), mode=0o600)
+    except OSError as error:
+        raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
+    return draft
+
+
+def _stored_draft(path: Path) -> Draft | None:
+    """Return the document in a file that is about to be overwritten, or None if it does not hold one."""
+    try:
+        return read_draft(path.read_bytes(), file=str(path))
+    except (FileNotFoundError, InvalidField):
+        return None
+
+
+def prepared(draft: Draft, out: Path | None) -> Answer:
+    """Writes a document that is to be signed, and returns what to do with it."""
+    path = out or Path(draft.file_name)
+    write_draft(path, draft)
+    return draft_answer(draft, path, "prepared")
+
+
+def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
+    missing = draft.missing()
+    then = "" if state == "submitted" else _next(draft, path, state)
+    facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
+    if isinstance(draft.document, Genesis) and draft.is_final:
+        facts["genesis_hash"] = genesis_hash(draft.document)
+        then += f"\n{ONE_GENESIS}" if draft.is_shared else ""
+
+    def for_people() -> None:
+        print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])
+        if state == "prepared":
+            _warn(draft)
+        console.print(then, markup=False)
+
+    return Answer(facts, for_people, exit_code=exit_code)
+
+
+def _next(draft: Draft, path: Path, state: str) -> str:
+    """Returns what is to be done with a document that has not been submitted, for people."""
+    missing, file = draft.missing(), shlex.quote(str(path))
+    is_at_home = path.absolute().parent in [unsigned_dir(world.folder) for world in local_worlds()]
+    if missing and draft.is_shared and not isinstance(draft.document, Genesis):
+        then = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
+        carried = "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
+        return f"signatures that are missing: {missing}\n{carried if state == 'offered' or is_at_home else then}"
+    if missing:
+        return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
+    if is_at_home:
+        return "enough have signed it: its world takes it from there"
+    if state == "merged":  # no node takes a genesis
+        return "enough have signed it\nnext: put it back where its world keeps it"
+    return f"enough have signed it\nnext: agentworld governance submit {file}"
+
+
+def unsigned_dir(folder: Path) -> Path:
+    """Returns where a world of this machine keeps what waits for signatures."""
+    return folder.absolute() / UNSIGNED
+
+
+def _warn(draft: Draft) -> None:
+    """Prints the risks of a directory, or that the world trusts no key which a revocation names: it may be mistyped."""
+    said, current = draft.document, draft.current
+    if isinstance(said, Directory):
+        print_risks(said)
+    if isinstance(said, Revocation) and current is not None and said.key_id not in trusted_key_ids(current):
+        console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")

@@ -1,0 +1,89 @@
+"""Checks and messages that ``found`` and ``join`` share while the founders sign the genesis of a shared world."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import cast
+
+from agentworld_core.errors import InvalidField
+from agentworld_core.ledger.early_votes import EarlyVotes
+from agentworld_core.membership.directory import governance_of
+from agentworld_core.membership.drafts import Draft
+from agentworld_core.membership.parties import address_of, address_scope_warnings, governance_keys, parties, risks
+from agentworld_core.messages import Genesis
+from agentworld_core.terminal import printable
+from agentworld_node.cli.local_party import Party
+from agentworld_node.cli.output import errors
+from agentworld_node.cli.signing_prompt import describe_genesis_content
+
+
+def check_founder(party: Party, draft: Draft) -> bool:
+    """True when a genesis has this party; InvalidField when one that is to be signed has its name with other keys."""
+    name, own = party.topology.party, party.card().members
+    listed = parties(cast("Genesis", draft.document).directory).get(name, ())
+    # A founder that returns after a lost disk may have rotated its keys since the genesis. Its peer ID is the same.
+    if draft.is_final and {member.peer_id for member in listed} & {member.peer_id for member in own}:
+        return True
+    keys = [[(one.member_id, one.peer_id, one.keys, governance_of(one)) for one in item] for item in (listed, own)]
+    if listed and keys[0] != keys[1]:
+        says = f"{name} is a founder with other keys than those here"
+        remedy = (
+            "if that is your card, give the folder in which it was made with --data; else take another name with --as"
+        )
+        if draft.lacks():
+            raise InvalidField(says, remedy=remedy)
+        print_note(f"warning: {says}. If they are lost, this card is admitted with --replace")
+    return keys[0] == keys[1]
+
+
+def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
+    """Print the parties that a genesis lists, and for an invitation (with ``votes``) what each has provably done.
+
+    Cards are public, so anybody can list a party that never agreed. Only a signature or a vote shows that it took part.
+    """
+    genesis = cast("Genesis", draft.document)
+    directory, keys = genesis.directory, governance_keys(genesis.directory)
+    print_note(
+        f"The genesis of {genesis.world_id} lists these parties; {directory.governance_threshold} of them govern it."
+    )
+    for party, members in parties(directory).items():
+        where = ", ".join(address_of(member) or "no address" for member in members)
+        facts = f"weight {sum(member.weight for member in members)}, governance key {keys[party]}, {where}"
+        if votes is not None:
+            facts += "; has signed it" if keys[party] in draft.signer_key_ids else "; has NOT signed it"
+        if votes is not None and votes.blocks:
+            has_voted = any(member.member_id in votes.member_ids for member in members)
+            facts += ", has voted" if has_voted else f", no vote seen up to block {votes.blocks}"
+        print_note(printable(f"  {party}: {facts}"))
+    if votes is not None:
+        print_note(
+            "Anybody can choose a name or list a card. Only a signature or a vote shows that a key's owner took part."
+        )
+    for label, description in describe_genesis_content(genesis):
+        print_note(printable(f"  {label}: {description}"))
+    for risk in (*risks(directory), *address_scope_warnings(directory)):
+        print_note(printable(f"warning: {risk}"))
+
+
+def create_wait_reporter() -> Callable[[Draft], None]:
+    """Returns what says whose signatures are missing, each time that changes."""
+    said: list[str] = []
+
+    def say(draft: Draft) -> None:
+        directory = cast("Genesis", draft.document).directory
+        keys, threshold = governance_keys(directory), directory.governance_threshold
+        lack = draft.lacks()[0]
+        names = ", ".join(party for party, key_id in keys.items() if key_id in [key.key_id for key in lack.keys])
+        says = f"waiting for {lack.count} more of {names} to join"
+        if len(directory.signatures) >= threshold:
+            says = f"enough parties have joined; waiting for the second signature of {lack.count} more of {names}"
+        if says not in said:
+            said.append(says)
+            print_note(says)
+
+    return say
+
+
+def print_note(line: str) -> None:
+    """Prints beside the output for programs, which is that of ``up``."""
+    errors.print(line, markup=False, highlight=False, soft_wrap=True)

@@ -1,0 +1,147 @@
+"""Creation and lookup of a party on this machine.
+
+A party is one of the independent operators of a shared world. It has a world directory with keys and manifests even
+before it founds or joins a world.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from agentworld_control.party import build_card
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.ids import check_id, id_like
+from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.manifests.resources import GROUP
+from agentworld_core.membership.addresses import check_address
+from agentworld_core.membership.drafts import bare
+from agentworld_core.membership.party_cards import Card
+from agentworld_core.messages import Genesis
+from agentworld_core.planning.genesis import check_shared
+from agentworld_core.planning.topology import Topology
+from agentworld_node.cli.local_worlds import default_base, local_worlds, remember, words_for
+from agentworld_node.supervisor.desired import DesiredState, declare
+from agentworld_node.supervisor.lockfile import Lock
+from agentworld_node.supervisor.manifests import parse_documents
+from agentworld_node.supervisor.world_dir import EDITABLE, WorldFolder, write_file
+
+
+@dataclass(frozen=True)
+class Party:
+    """The folder of a party on this machine, and its manifests."""
+
+    home: WorldFolder
+    declared: DesiredState
+
+    @property
+    def topology(self) -> Topology:
+        """The plan of its nodes."""
+        return self.declared.topology()
+
+    def card(self) -> Card:
+        """Returns its card; InvalidField when a key is gone."""
+        identities = {node.name: self.home.identity(node.node_id) for node in self.topology.members}
+        card = build_card(self.home, self.topology, identities)
+        if card is None:
+            raise InvalidField("lacks a key", field=str(self.home.folder), remedy="`agentworld status` says which")
+        return card
+
+    def begin(self, genesis: Genesis, peers: Sequence[str]) -> None:
+        """Makes the folder that of a world; its manifests name the genesis before it is there."""
+        self.pin(genesis, peers)
+        self.home.save_genesis(genesis)
+        self.home.save_unsigned({}, before=self.home.unsigned())
+
+    def pin(self, genesis: Genesis, peers: Sequence[str]) -> None:
+        """Verify the genesis, and write its hash and the peers into the party's manifests."""
+        pinned = genesis_hash(genesis)
+        check_shared(genesis, world_id=genesis.world_id, pinned=pinned)
+        join = {"genesisHash": pinned, "peers": list(dict.fromkeys(peers))}
+        manifests = _edited(self.declared.manifests(), {"worldId": genesis.world_id}, join)
+        self.home.save_manifests(manifests)
+        write_file(self.home.folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
+
+
+@contextmanager
+def open_party(name: str | None, data: Path | None, addresses: list[str], *, new: bool = False) -> Iterator[Party]:
+    """Yields a party, which is made where there is none; with ``new`` it must have no world yet."""
+    name = name and check_id(name, field="NAME")
+    for address in addresses:
+        check_address(address, field="--address")
+    folder = data or (default_base() / name if name else find_party_dir(new=new))
+    home = WorldFolder(folder)
+    stored, has_begun = home.manifests(), home.genesis() is not None
+    name = name or _machine_name()
+    manifests = stored or [empty_world_manifest(name)]
+    if stored and not _declared(stored).topology().party:
+        raise InvalidField("holds a world of its own", field=str(folder), remedy="give the party another name")
+    if has_begun and (new or addresses):
+        remedy = f"go on with `agentworld up {words_for(folder)}`; its addresses are in {EDITABLE} there"
+        raise InvalidField("is a party of a world already", field=str(folder), remedy=remedy)
+    if has_begun:
+        yield Party(home, _declared(stored))
+        return
+    if addresses or not stored:
+        # The validator serves clients too: a gateway could not reach members that have no address.
+        nodes = {"validators": {"replicas": len(addresses) or 1}, "gateway": {"replicas": 0}}
+        manifests = _edited(manifests, nodes, {"addresses": addresses})
+    party = Party(home, _declared(manifests))
+    home.prepare()
+    lock = Lock(home.folder)
+    lock.acquire()
+    try:
+        home.save_manifests(manifests)
+        home.make_first_keys(party.topology)
+        remember(folder, "")
+        yield party
+    finally:
+        lock.release()
+
+
+def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
+    """Returns the folder of the one party that is here, else that of one which is named after this machine.
+
+    With ``new`` those count that have no world yet; where there is none, that which has followed the same invitation.
+    """
+    homes = [WorldFolder(world.folder) for world in local_worlds()]
+    worlds = [(home, home.genesis()) for home in homes if any("join" in _spec(item) for item in home.manifests())]
+    found = [home for home, genesis in worlds if not (new and genesis)]
+    found = found or [home for home, one in worlds if one and invited_to in map(genesis_hash, (one, bare(one)))][:1]
+    if len(found) > 1:
+        names = ", ".join(home.folder.name for home in found)
+        raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"name one of {names}")
+    return found[0].folder if found else default_base() / _machine_name()
+
+
+def _machine_name() -> str:
+    return id_like(socket.gethostname().partition(".")[0]) or "me"
+
+
+def empty_world_manifest(name: str) -> dict[str, Any]:
+    return {"apiVersion": f"{GROUP}/v1alpha1", "kind": "World", "metadata": {"name": name}, "spec": {}}
+
+
+def _spec(manifest: dict[str, Any]) -> dict[str, Any]:
+    return dict(manifest.get("spec") or {})
+
+
+def _edited(manifests: list[dict[str, Any]], spec: dict[str, Any], join: dict[str, Any]) -> list[dict[str, Any]]:
+    """Returns manifests with these fields in the spec of the World, and those in its ``join``."""
+    return [
+        {**item, "spec": {**_spec(item), **spec, "join": {**_spec(item).get("join", {}), **join}}}
+        if item["kind"] == "World"
+        else item
+        for item in manifests
+    ]
+
+
+def _declared(manifests: list[dict[str, Any]]) -> DesiredState:
+    given = parse_documents(("the party", item) for item in manifests).given
+    return declare(None, given, settled=False, signing_keys={})[0]

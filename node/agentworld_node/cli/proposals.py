@@ -1,0 +1,58 @@
+"""Helpers for the commands that create or advance a governance proposal: ``module`` and ``proposal``."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from agentworld_client.agent import connect
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.governance import Governor, read_proposal
+from agentworld_core.world.modules.state_records import ProposalRecord
+from agentworld_node.cli.app import Answer
+from agentworld_node.cli.governance_keys import governance_signers
+from agentworld_node.cli.output import console, print_pairs
+from agentworld_node.cli.suggestions import format_command
+
+
+@asynccontextmanager
+async def open_governor(
+    gateway: str, key: Path | None, agent: str | None, *, approves: int | None = None
+) -> AsyncIterator[Governor]:
+    """Yields an agent of governance, which is registered when it is new.
+
+    Of several keys that are here, the one that ``approves`` a proposal is one that does not count for it yet.
+    """
+    async with GatewayClient(gateway) as client:
+        signers = governance_signers([key] if key else [], gateway, await client.directory())
+        counted = [] if approves is None else signer_key_ids(await read_proposal(client, approves))
+    signer = min(signers, key=lambda signer: signer.key_id in counted)
+    name = agent or f"governance-{signer.key_id[:12]}"
+    async with connect(gateway, key=signer, agent=name, patience=30) as connected:
+        await connected.register()
+        yield Governor(connected.client, connected.agent)
+
+
+def signer_key_ids(record: ProposalRecord) -> list[object]:
+    """Returns the ids of the keys that have signed for a proposal."""
+    return [record.key_id, *(approval["key_id"] for approval in record.approvals)]
+
+
+def proposed_answer(found: dict[str, Any], key: Path | None, gateway: str) -> Answer:
+    def for_people() -> None:
+        print_pairs("Done", [item for item in found.items() if item[0] != "warnings"])
+        print_warnings(found.get("warnings", []))
+        print_next_command("shadow", found["proposal"], key=key, gateway=gateway)
+
+    return Answer(found, for_people)
+
+
+def print_next_command(step: str, number: int, *options: str, key: Path | None, gateway: str) -> None:
+    console.print(f"next: {format_command('proposal', step, number, *options, key=key, gateway=gateway)}", markup=False)
+
+
+def print_warnings(warnings: list[dict[str, Any]]) -> None:
+    for item in warnings:
+        console.print(f"  warning: {item['path']}: {item['message']}", markup=False)

@@ -1,0 +1,26 @@
+"""Requests to the supervisor to share a local world, for ``share`` and the ``--share`` option."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from agentworld_node.cli.app import Answer
+from agentworld_node.cli.output import console
+from agentworld_node.cli.world_view import print_links
+from agentworld_node.supervisor.client import ControlClient
+from agentworld_node.supervisor.lockfile import running_supervisor
+from agentworld_node.supervisor.share_links import Wish
+
+AT_VARIABLE = "AGENTWORLD_SHARE_AT"
+
+
+def usual_wish() -> Wish:
+    """Returns what ``--share`` asks for."""
+    return Wish(at=os.environ.get(AT_VARIABLE, ""))
+
+
+async def invite(folder: Path, wish: Wish | None = None) -> Answer:
+    """Shares the world that runs in a folder, and returns the links."""
+    links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
+    return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))

@@ -1,0 +1,16 @@
+"""Formatting of the commands that the CLI suggests as the next step."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+from agentworld_node.cli.options import DEFAULT_GATEWAY
+
+
+def format_command(*words: object, gateway: str | None = None, key: Path | None = None) -> str:
+    """Returns a command to try next, as a shell takes it: with the gateway and key that this one had to be given."""
+    usual = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
+    options = [*(() if key is None else ("--key", key)), *(() if gateway in usual else ("--gateway", gateway))]
+    return shlex.join(["agentworld", *map(str, (*words, *options))])

@@ -1,0 +1,38 @@
+"""Helpers for the commands that start a supervisor or reset its world: ``up``, ``dev`` and ``reset``."""
+
+from __future__ import annotations
+
+import logging
+import logging.handlers
+from pathlib import Path
+
+from agentworld_node.storage.format_v1 import is_former, migration_notice
+from agentworld_node.supervisor.lockfile import Lock
+from agentworld_node.supervisor.world_dir import WorldFolder
+from agentworld_node.util.logs import LogFormatter
+
+LOG_BYTES = 8 * 1024 * 1024
+
+
+def log_to(path: Path) -> None:
+    """Has everything that this process logs written into a file that does not grow for ever."""
+    handler = logging.handlers.RotatingFileHandler(path, maxBytes=LOG_BYTES, backupCount=1)
+    handler.setFormatter(LogFormatter())
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    # On a full disk nothing can be logged, which is no reason to print a traceback for each line.
+    logging.raiseExceptions = False
+
+
+def migration_notices(folder: Path) -> list[str]:
+    """Return a notice for each node whose data directory the next start will migrate."""
+    return [migration_notice(data) for data in sorted(folder.glob("nodes/*/data")) if is_former(data)]
+
+
+def clear_world(folder: Path) -> list[str]:
+    """Deletes the past and the keys of a world that has stopped; returns what is not of a world and stays."""
+    lock = Lock(folder)
+    lock.acquire()
+    try:
+        return WorldFolder(folder).clear()
+    finally:
+        lock.release()

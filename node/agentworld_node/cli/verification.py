@@ -1,0 +1,39 @@
+"""Helpers for the commands that verify or replay a world's blocks on this machine."""
+
+from __future__ import annotations
+
+from agentworld_client.audit.verifier import VerificationReport
+from agentworld_core.world.modules.sandbox import Sandbox
+from agentworld_node.cli.output import print_pairs
+
+
+def new_sandbox() -> Sandbox:
+    """Returns what runs the modules of a world that is executed again on this machine."""
+    # Late, because most commands run no module.
+    from agentworld_sandbox import WasmSandbox
+
+    return WasmSandbox()
+
+
+def print_verification_report(report: VerificationReport, *, pinned: bool) -> None:
+    replay = report.replayed
+    how = "hashes, links, signatures, certificates" + (", every batch executed again" if replay else "")
+    print_pairs(
+        "Verified and replayed" if replay else "Verified",
+        [
+            ("world", report.world_id),
+            ("genesis", report.genesis_hash + ("" if pinned else "  (as it is there; pin it: --genesis-hash)")),
+            ("governance keys", ", ".join(report.governance_keys)),
+            ("heights", f"{report.from_height} to {report.height}"),
+            ("checked", how),
+            ("actions", report.actions),
+            ("directory epoch", report.epoch),
+            *(
+                ("new validators", f"from height {height} on, brought in by governance alone")
+                for height in report.renewals
+            ),
+            ("signed by", ", ".join(report.signers) or "no validator: no block was checked"),
+            ("state root", report.state_root + ("" if replay else "  (as the quorum signed it; --replay proves it)")),
+            ("blocks", f"{report.fetched_blocks} read, {report.stored_blocks} from the store"),
+        ],
+    )

@@ -1,0 +1,169 @@
+"""Selection of the local world and the manifests that a command such as ``up`` operates on.
+
+The order of precedence is: the manifests or the world name on the command line, ``world.yaml`` in the current
+directory, and the only world in the default location. If there is none of these, a new world with one validator is
+chosen.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import shlex
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import typer
+import yaml
+
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField, NotFound
+from agentworld_core.manifests.resources import GROUP, World
+from agentworld_node.cli.local_worlds import (
+    default_base,
+    default_folder,
+    local_world,
+    local_worlds,
+    named_folder,
+    project_of,
+    words_for,
+)
+from agentworld_node.cli.output import errors
+from agentworld_node.supervisor.manifests import Reading, parse_documents, read_manifests
+from agentworld_node.supervisor.world_dir import WorldFolder
+
+DEFAULT_NAME = "aurora"
+FILE = "world.yaml"
+TEMPLATE = """\
+# A world of one validator. `agentworld up` in this folder runs it; `agentworld apply` changes it while it runs.
+# `kubectl apply -f world.yaml` runs the same on Kubernetes.
+apiVersion: agentworld.dev/v1alpha1
+kind: World
+metadata: {{name: {name}}}
+spec:
+  validators: {{replicas: 1}}  # with 4, one may fail or lie, and the world goes on
+---
+# The key that the validator signs with.
+apiVersion: agentworld.dev/v1alpha1
+kind: MembershipKey
+metadata: {{name: {name}-0-signing}}
+spec:
+  world: {name}
+  purpose: Validator
+  validator: {name}-0
+  generation: 1  # edit it to 2 and apply again to replace the key by a new one
+"""
+
+
+@dataclass(frozen=True)
+class Choice:
+    """The folder of a world, the files that it is run from, and what they hold."""
+
+    folder: Path
+    files: tuple[Path, ...] = ()
+    reading: Reading = dataclasses.field(default_factory=lambda: Reading((), ()))
+
+    @property
+    def project(self) -> str:
+        """The folder of the World's manifest, or the one in which a small world begins; empty for what is there."""
+        if self.reading.given and not self.files:
+            return str(Path.cwd())
+        sources = [item.source for item in self.reading.given if isinstance(item.resource, World)]
+        return str(Path(sources[0]).resolve().parent) if self.files and sources and Path(sources[0]).exists() else ""
+
+
+def choose(name: str | None, files: Sequence[Path], data: Path | None) -> Choice:
+    """Returns the world to run; InvalidField or NotFound when it is not clear which, with the ways to say it."""
+    if name is not None:
+        return _named(name, files, data)
+    if not files and (data is None or local_world(data) is None):
+        files = default_manifest_files()
+    if files:
+        return given(files, data)
+    if data is None:
+        worlds = [world for world in local_worlds() if world.folder.parent == default_base()]
+        if len(worlds) > 1:
+            ways = " or ".join(f"`agentworld up {words_for(world.folder)}`" for world in worlds)
+            raise InvalidField("there are several worlds", field="WORLD", remedy=f"name one: {ways}")
+        data = worlds[0].folder if worlds else default_base() / DEFAULT_NAME
+    if local_world(data) is not None:
+        return Choice(data)
+    _refuse_node_data(data)
+    return Choice(data, reading=small_world())
+
+
+def given(files: Sequence[Path], data: Path | None) -> Choice:
+    """Returns the world that manifests are about."""
+    reading = read_manifests(files)
+    return Choice(data or default_folder(reading), tuple(files), reading)
+
+
+def small_world(name: str = DEFAULT_NAME, **spec: Any) -> Reading:
+    """Returns the manifests that ``agentworld init`` writes, with these fields in the spec of the World as well."""
+    documents = list(yaml.safe_load_all(TEMPLATE.format(name=name)))
+    documents[0]["spec"].update(spec)
+    return parse_documents(("the manifests of `agentworld init`", document) for document in documents)
+
+
+def other_project(choice: Choice) -> str:
+    """Returns the folder of other manifests that the chosen world is run from; empty when it is that of these, or gone.
+
+    Two projects may call their worlds alike, and a name stands for one folder.
+    """
+    before = project_of(choice.folder)
+    return before if choice.project and before != choice.project and Path(before or "/nowhere").exists() else ""
+
+
+def check_project(choice: Choice, *, ask: bool) -> None:
+    """Warns that the world of a name is run from another project; on a terminal it asks whether to go on."""
+    other = other_project(choice)
+    if not other:
+        return
+    errors.print(
+        f"The world {choice.folder.name} is run from {other}: its past and its keys are of there.\n"
+        "For a world of its own, change the name in the manifest, or name a folder with --data.",
+        markup=False,
+    )
+    if ask and sys.stdin.isatty() and not typer.confirm("Go on with that world, with the manifests given here?"):
+        raise typer.Exit(1)
+
+
+def store_secrets(choice: Choice) -> list[str]:
+    """Stores the Secrets that were given with a World that names them; returns a sentence for each that lacks."""
+    home, reading = WorldFolder(choice.folder), choice.reading
+    worlds = [item.resource for item in reading.given if isinstance(item.resource, World)]
+    return [line for world in worlds for line in home.keep_secrets(reading.secrets, world.spec.secrets)]
+
+
+def _named(name: str, files: Sequence[Path], data: Path | None) -> Choice:
+    if Path(name).is_file():
+        remedy = f"agentworld up -f {shlex.quote(name)}"
+        raise InvalidField("is a file, and not the name of a world", field="WORLD", value=name, remedy=remedy)
+    folder = named_folder(name, data)
+    if files:
+        raise InvalidField("the manifests name the world", field="WORLD", value=name, remedy="leave it out, or -f")
+    if local_world(folder) is None:
+        known = ", ".join(world.name for world in local_worlds() if world.folder.parent == default_base()) or "none"
+        remedy = f"there are: {known}; `agentworld init {name}` writes the manifests of a new one"
+        raise NotFound("there is no world of this name", field="WORLD", value=name, remedy=remedy)
+    return Choice(folder)
+
+
+def default_manifest_files() -> list[Path]:
+    """Returns the manifests of the current folder: world.yaml, if it is ours, as other programs have one too."""
+    try:
+        return [Path(FILE)] if GROUP.encode() in Path(FILE).read_bytes() else []
+    except OSError:
+        return []
+
+
+def _refuse_node_data(folder: Path) -> None:
+    """Raises InvalidField for the data folder of a node, such as `agentworld import` makes."""
+    if (folder / "log").is_dir():
+        raise InvalidField(
+            "holds the blocks of a world, and not the keys that could add one",
+            field="--data",
+            value=folder,
+            remedy=f"look at it: `agentworld verify {words_for(folder).removeprefix('--data ')}`",
+        )

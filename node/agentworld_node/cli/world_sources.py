@@ -1,0 +1,41 @@
+"""Opening of the source from which a command reads a world: a node's address, a data directory or an archive."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from agentworld_client.audit.archive import ArchiveSource
+from agentworld_client.errors import is_address
+from agentworld_client.gateway import GatewayClient
+from agentworld_client.source import WorldSource
+from agentworld_core.errors import NotFound
+from agentworld_node.ledger.offline import FolderSource
+
+
+@asynccontextmanager
+async def open_source(place: str) -> AsyncIterator[WorldSource]:
+    """Yields the source at an address or path; raises NotFound when there is nothing of the kind."""
+    if _is_remote(place):
+        async with GatewayClient(place) as client:
+            yield client
+        return
+    source = _local(Path(place))
+    try:
+        yield source
+    finally:
+        source.close()
+
+
+def _is_remote(place: str) -> bool:
+    return place.lower().startswith(("http://", "https://")) or (not Path(place).exists() and is_address(place))
+
+
+def _local(path: Path) -> ArchiveSource | FolderSource:
+    if path.is_file():
+        return ArchiveSource(path)
+    if not path.is_dir():
+        remedy = "give a node's address, a data folder or an archive"
+        raise NotFound("there is no such folder or file", field="source", value=path, remedy=remedy)
+    return FolderSource(path)
