@@ -14,20 +14,20 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources.status import milliseconds_of, without_empty
 
-AHEAD_MS = 60_000
+CLOCK_TOLERANCE_MS = 60_000
 """How much later than a pass began a run may have been: the pass takes its time, and clocks differ a little."""
 
 Row = Mapping[str, Any]
 
 
-def known_record(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRecord:
+def latest_replay(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRecord:
     """Returns the latest replay of a node that the World's status or the node itself knows of."""
     shown = RedeliveryRecord(
         last_ms=milliseconds_of(row.get("lastReplayTime")),
         prefer_capacity_evicted=row.get("preferCapacityEvicted") is True,
     )
     told = RedeliveryRecord(last_ms=state.replay.last_ms, prefer_capacity_evicted=state.replay.prefer_capacity_evicted)
-    return later(told, shown, now_ms=now_ms + AHEAD_MS)
+    return later(told, shown, now_ms=now_ms + CLOCK_TOLERANCE_MS)
 
 
 def redelivery_rows(facts: WorldFacts, before: Sequence[Row]) -> list[dict[str, Any]]:
@@ -43,7 +43,7 @@ def redelivery_rows(facts: WorldFacts, before: Sequence[Row]) -> list[dict[str, 
 
 
 def _row(facts: WorldFacts, node: NodePlan, before: Row, state: AlertsState) -> dict[str, Any]:
-    spec, record = facts.topology.world.spec.replay, known_record(before, state, now_ms=facts.now_ms)
+    spec, record = facts.topology.world.spec.replay, latest_replay(before, state, now_ms=facts.now_ms)
     next_ms = next_run_ms(record, spec, dead=state.dead)
     return without_empty(
         {

@@ -18,10 +18,10 @@ COMPONENT = "canary"
 TRIED_AT = "agentworld.dev/tried-at"
 """On a canary: when it was made, in milliseconds of the operator's clock."""
 
-FRESH_MS = 600_000
+RESULT_TTL_MS = 600_000
 """How long the end of a canary counts: machines and registries change."""
 
-_SHARED = ("cpu", "memory", "ephemeral-storage")
+_BURSTABLE_RESOURCES = ("cpu", "memory", "ephemeral-storage")
 """Resources of which a container may use more than it has asked for."""
 
 
@@ -69,7 +69,7 @@ def canary_pod(
                 "env": environment,
                 "resources": container["resources"]
                 if whole
-                else _beyond(node.get("resources") or {}, container["resources"]),
+                else _additional_resources(node.get("resources") or {}, container["resources"]),
             }
         ],
         "volumes": [volume for volume in spec["volumes"] if "persistentVolumeClaim" in volume and keeps_volume],
@@ -84,22 +84,25 @@ def canary_pod(
     }
 
 
-def _beyond(has: Mapping[str, Any], wants: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+def _additional_resources(has: Mapping[str, Any], wants: Mapping[str, Any]) -> dict[str, dict[str, str]]:
     """Returns the resources of a pod that has the limits of the next one, and asks for what that lacks so far."""
     before, after = ({**(item.get("limits") or {}), **(item.get("requests") or {})} for item in (has, wants))
     more = {
-        name: _quantity(max(_amount(value) - _amount(before.get(name, "0")), Fraction(0)))
+        name: _format_quantity(max(_parse_amount(value) - _parse_amount(before.get(name, "0")), Fraction(0)))
         for name, value in after.items()
     }
-    limits = {name: value if name in _SHARED else more[name] for name, value in (wants.get("limits") or {}).items()}
+    limits = {
+        name: value if name in _BURSTABLE_RESOURCES else more[name]
+        for name, value in (wants.get("limits") or {}).items()
+    }
     return {"requests": more, "limits": limits}
 
 
-def _amount(quantity: object) -> Fraction:
+def _parse_amount(quantity: object) -> Fraction:
     return parse_quantity(str(quantity)) or Fraction(0)
 
 
-def _quantity(value: Fraction) -> str:
+def _format_quantity(value: Fraction) -> str:
     return str(value) if value.denominator == 1 else f"{math.ceil(value * 1000)}m"
 
 
@@ -108,13 +111,13 @@ def has_passed(canary: Object) -> bool:
     return (canary.get("status") or {}).get("phase") == "Succeeded"
 
 
-def is_spent(canary: Object, *, now_ms: int) -> bool:
+def is_expired(canary: Object, *, now_ms: int) -> bool:
     """True for a canary that has ended, and whose word no longer counts."""
     has_ended = (canary.get("status") or {}).get("phase") in ("Succeeded", "Failed")
-    return has_ended and not 0 <= now_ms - int(annotation(canary, TRIED_AT) or 0) < FRESH_MS
+    return has_ended and not 0 <= now_ms - int(annotation(canary, TRIED_AT) or 0) < RESULT_TTL_MS
 
 
-def trouble_of(canary: Object) -> str:
+def describe_failure(canary: Object) -> str:
     """Returns why the next pod of a validator would not start; empty while nothing speaks against it."""
     status, image = canary.get("status") or {}, image_of(canary)
     for container in status.get("containerStatuses") or []:

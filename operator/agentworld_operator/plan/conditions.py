@@ -30,9 +30,9 @@ def world_conditions(
     """
     late = {str(row["targetNode"]): (row.get("deadLetters") or 0, row.get("pending") or 0) for row in replay}
     facts = dataclasses.replace(facts, dead_letters=late)
-    rolling = [*_rolling(facts)]
+    rolling = [*_rollout_findings(facts)]
     moving = [item for item in rolling if item.status == TRUE]
-    found = [*evaluate_health(facts, stored, found=[*_in_cluster(facts), *moving]), *rolling]
+    found = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *moving]), *rolling]
     deadlines = check_deadlines(facts, found, waits, other_waits=_waits_for_cluster(facts, found))
     return merge_findings([*found, *deadlines.overdue]), list(deadlines.waits)
 
@@ -58,7 +58,7 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
     return [true(reasons.PROGRESSING, reasons.STARTING, message) for message in messages]
 
 
-def _in_cluster(facts: WorldFacts) -> Iterator[Condition]:
+def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
     """Yields what stands in the way in the cluster; nothing here may be advice to delete what lies there."""
     if facts.wrong_modules and not facts.genesis_hash:
         says = "; ".join(str(problem) for problem in facts.wrong_modules)
@@ -69,11 +69,11 @@ def _in_cluster(facts: WorldFacts) -> Iterator[Condition]:
         yield false(reasons.INITIALIZED, reasons.WAITING_FOR_GENESIS, facts.next_step)
     if facts.transfer:
         yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer)
-    for reason, message in _obstacles(facts):
+    for reason, message in _cluster_faults(facts):
         yield true(reasons.DEGRADED, reason, message)
 
 
-def _obstacles(facts: WorldFacts) -> Iterator[tuple[str, str]]:
+def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     if facts.obstacle and facts.obstacle[0] != reasons.STARTING:
         yield facts.obstacle
     if facts.ignored:
@@ -94,12 +94,12 @@ def _obstacles(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     restored, problem = facts.topology.world.spec.restore, facts.storage.bucket_problem
     if problem and (problem != NO_KEYS or (restored is not None and restored.identity_ref is not None)):
         yield reasons.NOT_BACKED_UP, problem
-    trouble = facts.lease_trouble()
+    trouble = facts.find_lease_problem()
     if trouble is not None:
         yield trouble
 
 
-def _rolling(facts: WorldFacts) -> Iterator[Condition]:
+def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
     """Yields what a roll does or waits for. One that is held comes after all else that is under way."""
     step, names = facts.roll, listing(facts.outdated)
     if step is None:

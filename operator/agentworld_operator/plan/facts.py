@@ -19,13 +19,13 @@ from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Directory, Equivocation
 from agentworld_core.planning.rollout import RollStep
 from agentworld_core.planning.topology import IMPLIED_LABEL, NodePlan
-from agentworld_operator.plan.keys import HeldKeys
-from agentworld_operator.plan.pod_state import PodFacts
+from agentworld_operator.plan.keys import StoredKeys
+from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.objects import Object, metadata
 from agentworld_operator.resources.status import milliseconds_of
 
-FORSAKEN_MS = 300_000
+LEASE_ABANDONED_MS = 300_000
 """A Lease that was not renewed for so long has no holder, however different the clocks are."""
 
 WORLD_WAITS = "the World waits, and its conditions say for what; whatever runs is left alone"
@@ -35,14 +35,14 @@ WORLD_WAITS = "the World waits, and its conditions say for what; whatever runs i
 class WorldFacts(ObservedWorld):
     """What one reconcile knows at its end: besides the situation, pods and Leases."""
 
-    pods: Mapping[str, PodFacts] = dataclasses.field(default_factory=dict)
-    gateways: Mapping[str, PodFacts] = dataclasses.field(default_factory=dict)
-    observers: Mapping[str, PodFacts] = dataclasses.field(default_factory=dict)
+    pods: Mapping[str, PodState] = dataclasses.field(default_factory=dict)
+    gateways: Mapping[str, PodState] = dataclasses.field(default_factory=dict)
+    observers: Mapping[str, PodState] = dataclasses.field(default_factory=dict)
     observer_address: str = ""
     """Where nodes from outside of the cluster reach the observers."""
     strangers: tuple[str, ...] = ()
     """Pods that speak under an identity that is over: nothing that they say counts."""
-    held: Mapping[str, HeldKeys] = dataclasses.field(default_factory=dict)
+    held: Mapping[str, StoredKeys] = dataclasses.field(default_factory=dict)
     obstacle: tuple[str, str] | None = None
     """Reason and message of what has to be decided, or to go, before anything is made."""
     ignored: str = ""
@@ -62,7 +62,7 @@ class WorldFacts(ObservedWorld):
     pending_load_balancers: tuple[str, ...] = ()
     """The Services that wait for an address from a load balancer."""
     lease: Mapping[str, Any] | None = None
-    last_writer: Writer = ("", 0)
+    last_writer: LeaseHolder = ("", 0)
     """The writer that the stored status names."""
     redelivery_holders: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """Who holds the replay Lease of each validator."""
@@ -108,9 +108,9 @@ class WorldFacts(ObservedWorld):
         problem = says if lacks else ""
         return dataclasses.replace(found, bucket_complete=not lacks, bucket_height=self.saved, bucket_problem=problem)
 
-    def pod(self, name: str) -> PodFacts:
+    def pod(self, name: str) -> PodState:
         """Returns the facts of a validator's pod."""
-        return self.pods.get(name, PodFacts(name=name))
+        return self.pods.get(name, PodState(name=name))
 
     def find_refusal(self, name: str) -> str:
         """Return the API server's refusal of an object that is named after a Validator or MembershipKey, if any."""
@@ -178,11 +178,11 @@ class WorldFacts(ObservedWorld):
         return next((status.head for status in self.statuses.values() if status.head.height == height), None)
 
     @property
-    def writer(self) -> Writer:
+    def writer(self) -> LeaseHolder:
         """Who holds the Lease and in which term, as the API server has it."""
-        return writer_of(self.lease)
+        return holder_of(self.lease)
 
-    def lease_trouble(self) -> tuple[str, str] | None:
+    def find_lease_problem(self) -> tuple[str, str] | None:
         """Returns reason and message of what somebody has done to the Lease, or nobody does; None when all is well."""
         if self.directory is None or self.topology.party:
             return None
@@ -200,14 +200,14 @@ class WorldFacts(ObservedWorld):
                 f"Lease {name} says term {term} after it was in term {last_term}: it was edited by hand. Nodes ignore"
                 " a lower term; a validator takes the lease in a term above all that were used"
             )
-        if self._is_forsaken(self.directory):
+        if self._is_lease_abandoned(self.directory):
             return reasons.NO_WRITER, (
                 f"enough validators can vote, but none of them renews Lease {name}, so no block can be made. Do they"
                 " reach the API server? Check networkPolicy.apiServerPorts of the chart, and their logs"
             )
         return None
 
-    def _is_forsaken(self, directory: Directory) -> bool:
+    def _is_lease_abandoned(self, directory: Directory) -> bool:
         """True when nobody has renewed the Lease for minutes, while all that time enough could have.
 
         No node misses the writer of an idle world.
@@ -215,7 +215,7 @@ class WorldFacts(ObservedWorld):
         able = [self.statuses[node.name] for node in self.validators if self.can_vote(node)]
         renewed_ms = milliseconds_of(((self.lease or {}).get("spec") or {}).get("renewTime"))
         since_ms = max([renewed_ms, *(self.now_ms - status.uptime_ms for status in able)])
-        return is_quorum(directory, [status.node_id for status in able]) and self.now_ms - since_ms > FORSAKEN_MS
+        return is_quorum(directory, [status.node_id for status in able]) and self.now_ms - since_ms > LEASE_ABANDONED_MS
 
 
 def head_height(statuses: Iterable[NodeStatus], directory: Directory | None) -> int:
@@ -252,11 +252,11 @@ def implied_manifest(world: Metadata, resource: Validator | MembershipKey) -> Ob
 
 # Writer Lease as stored.
 
-Writer = tuple[str, int]
+LeaseHolder = tuple[str, int]
 """The holder of the Lease, empty for none, and its term; 0 before the first holder."""
 
 
-def writer_of(lease: Mapping[str, Any] | None) -> Writer:
+def holder_of(lease: Mapping[str, Any] | None) -> LeaseHolder:
     """Returns who a Lease names, and its term."""
     spec = (lease or {}).get("spec") or {}
     transitions = spec.get("leaseTransitions")

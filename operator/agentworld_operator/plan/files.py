@@ -20,15 +20,15 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, data_of, metadata, name_of, to_base64
 
 HTTP_PORT = 8080
-DATA = "/data"
-CONFIG = "/etc/agentworld/config"
-GENESIS = "/etc/agentworld/genesis"
-KEYS = "/etc/agentworld/keys"
-IDENTITY = "/etc/agentworld/identity"
-SINKS = "/etc/agentworld/sinks"
+DATA_DIR = "/data"
+CONFIG_DIR = "/etc/agentworld/config"
+GENESIS_DIR = "/etc/agentworld/genesis"
+KEYS_DIR = "/etc/agentworld/keys"
+IDENTITY_DIR = "/etc/agentworld/identity"
+SINKS_DIR = "/etc/agentworld/sinks"
 GENESIS_FILE = "genesis.cbor"
 DIRECTORY_FILE = "directory.cbor"
-RENEWAL_FILE = "renewal.cbor"
+REKEY_FILE = "renewal.cbor"
 IDENTITY_FILE = "identity.pem"
 KEY_SECRET_TYPE = "agentworld.dev/membership-key"  # noqa: S105 - a type, not a secret
 PRIVATE_KEY = "private.pem"
@@ -39,11 +39,11 @@ def validator_config(topology: Topology, node: NodePlan) -> NodeConfig:
     world, settings = topology.world, node_settings(topology, node)
     return dataclasses.replace(
         settings,
-        data_folder=DATA,
-        key_folder=KEYS,
-        identity_file=f"{IDENTITY}/{IDENTITY_FILE}",
-        genesis_file=f"{GENESIS}/{GENESIS_FILE}",
-        peers_file=f"{CONFIG}/{PEERS_FILE}",
+        data_folder=DATA_DIR,
+        key_folder=KEYS_DIR,
+        identity_file=f"{IDENTITY_DIR}/{IDENTITY_FILE}",
+        genesis_file=f"{GENESIS_DIR}/{GENESIS_FILE}",
+        peers_file=f"{CONFIG_DIR}/{PEERS_FILE}",
         # All addresses, those of IPv6 too. Another spelling would make every pod that runs look outdated.
         p2p_host="0.0.0.0",  # noqa: S104 - the pod's own network
         p2p_port=world.spec.network.port,
@@ -84,7 +84,7 @@ def follower_config(topology: Topology, node: NodePlan) -> NodeConfig:
         validator_config(topology, node),
         node_id=follower_id(topology, node.kind),
         key_folder="",
-        identity_file=f"{DATA}/{IDENTITY_FILE}",
+        identity_file=f"{DATA_DIR}/{IDENTITY_FILE}",
         announce=(),
         lease=LeaseConfig(),
     )
@@ -147,7 +147,7 @@ def node_config_map(
         live_settings(topology),
         reconcile_lease=objects.reconcile_lease(world.name),
         replay_lease=objects.redelivery_lease(world.name),
-        secrets_folder=SINKS,
+        secrets_folder=SINKS_DIR,
         reached=reached,
         sealed=sealed or SealedKeys(),
         restored=restored,
@@ -184,18 +184,18 @@ def read_genesis(config_map: Object) -> Genesis:
     return decode(Genesis, data_of(config_map, "binaryData").get(GENESIS_FILE, b""))
 
 
-def renewal_config_map(world: Metadata, renewal: Draft, *, after: int) -> Object:
+def rekey_config_map(world: Metadata, renewal: Draft, *, after: int) -> Object:
     """Returns the ConfigMap with the directory of the validators that go on after a block, and its signatures."""
-    documents = {RENEWAL_FILE: renewal.encode(), "height": str(after).encode()}
+    documents = {REKEY_FILE: renewal.encode(), "height": str(after).encode()}
     return documents_config_map(world, objects.rekey_config(world.name), documents)
 
 
-def read_renewal(config_map: Object | None) -> tuple[int, Draft] | None:
+def read_rekey(config_map: Object | None) -> tuple[int, Draft] | None:
     """Returns the height and the directory of such a ConfigMap, None where there is none."""
     if config_map is None:
         return None
     data = data_of(config_map, "binaryData")
-    return int(data["height"]), read_draft(data[RENEWAL_FILE], file=f"ConfigMap {name_of(config_map)}")
+    return int(data["height"]), read_draft(data[REKEY_FILE], file=f"ConfigMap {name_of(config_map)}")
 
 
 def documents_config_map(world: Metadata, name: str, documents: Mapping[str, bytes]) -> Object:
@@ -238,7 +238,7 @@ def key_secret(world: Metadata, key: str, generation: int, signer: Ed25519Signer
     }
 
 
-def key_folder_secret(world: Metadata, validator: str, keys: Mapping[int, Ed25519Signer], active: str) -> Object:
+def key_dir_secret(world: Metadata, validator: str, keys: Mapping[int, Ed25519Signer], active: str) -> Object:
     """Returns the Secret that a validator's pod mounts as its key folder: the keys it may sign with."""
     data: dict[str, Any] = {f"g{generation}.pem": to_base64(signer.pem()) for generation, signer in keys.items()}
     data["active"] = to_base64(f"{active}\n".encode())

@@ -17,7 +17,7 @@ from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_at_rest
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
-from agentworld_operator.plan.keys import HeldKey, HeldKeys
+from agentworld_operator.plan.keys import StoredKey, StoredKeys
 from agentworld_operator.resources.status import base_status, fit_to_schema, without_empty
 
 
@@ -28,19 +28,24 @@ def key_status(
 
     ``referenced_key_id`` is the id of the key that the Secret of ``spec.secretRef`` holds now.
     """
-    held = facts.held.get(key.name) or HeldKeys(name=key.name)
+    held = facts.held.get(key.name) or StoredKeys(name=key.name)
     rotation = facts.membership.plan.rotations.get(key.name) if facts.membership.plan else None
     status = stored.get("status") or {}
     before = {row.get("keyId"): row for row in status.get("keys") or []}
     active = held.by_id(facts.membership.active.get(key.name, ""))
-    rows = [_row(facts, key, item, rotation, before.get(item.entry.key_id) or {}) for item in reversed(held.keys)]
+    rows = [
+        _generation_row(facts, key, item, rotation, before.get(item.entry.key_id) or {}) for item in reversed(held.keys)
+    ]
     unknown_ids = _unknown_key_ids(facts, key)
-    rotating, revocations = _rotating(facts, key, held, rotation), _revocations(facts, key, unknown_ids)
-    ready = _ready(facts, key, active)
+    rotating, revocations = (
+        _rotating_condition(facts, key, held, rotation),
+        _revocations_condition(facts, key, unknown_ids),
+    )
+    ready = _ready_condition(facts, key, active)
     wait = _pending_wait(facts, held, ready=ready, rotating=rotating, revocations=revocations)
     deadline_ms = keep_deadline(status.get("progressDeadline"), now_ms=facts.now_ms) if wait is not None else None
     overdue = wait if deadline_ms is not None and facts.now_ms >= deadline_ms else None
-    degraded = _degraded(facts, key, held, overdue=overdue, referenced_key_id=referenced_key_id)
+    degraded = _degraded_condition(facts, key, held, overdue=overdue, referenced_key_id=referenced_key_id)
     conditions = [ready, rotating, revocations, degraded]
     # Those of a lost key stay.
     signing = {name: status.get(name, "") for name in ("activeKeyId", "activeGeneration", "publicKey")}
@@ -66,11 +71,11 @@ def key_status(
     return result
 
 
-def _row(
-    facts: WorldFacts, key: MembershipKey, item: HeldKey, rotation: Rotation | None, before: Mapping[str, Any]
+def _generation_row(
+    facts: WorldFacts, key: MembershipKey, item: StoredKey, rotation: Rotation | None, before: Mapping[str, Any]
 ) -> dict[str, Any]:
     entry = item.entry
-    state = _state(facts, key, entry.key_id, rotation, before)
+    state = _key_state(facts, key, entry.key_id, rotation, before)
     statement = facts.membership.statements.get(entry.key_id)
     pending = facts.unconfirmed(entry.key_id) if statement else facts.behind_directory()
     if state is KeyState.RETIRED or facts.directory is None:
@@ -92,7 +97,7 @@ def _row(
     )
 
 
-def _state(
+def _key_state(
     facts: WorldFacts, key: MembershipKey, key_id: str, rotation: Rotation | None, before: Mapping[str, Any]
 ) -> KeyState:
     if key_id in facts.membership.statements:
@@ -115,7 +120,7 @@ def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, before: M
     return str(before.get("notAfter") or "") if state in (KeyState.RETIRED, KeyState.REVOKED) else ""
 
 
-def _ready(facts: WorldFacts, key: MembershipKey, active: HeldKey | None) -> Condition:
+def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | None) -> Condition:
     kind = reasons.READY
     if facts.obstacle:
         return false(kind, facts.obstacle[0], WORLD_WAITS)
@@ -165,7 +170,7 @@ def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
     return _why_unobserved(facts)
 
 
-def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: HeldKeys) -> bool:
+def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: StoredKeys) -> bool:
     """Return whether the spec, the schedule or a revocation requires a key that does not sign yet."""
     ring = held.ring(facts.membership.active.get(key.name, ""))
     if ring.active is None:
@@ -174,7 +179,9 @@ def _is_rotation_requested(facts: WorldFacts, key: MembershipKey, held: HeldKeys
     return is_outdated or ring.active_key_id in facts.membership.statements
 
 
-def _rotating(facts: WorldFacts, key: MembershipKey, held: HeldKeys, rotation: Rotation | None) -> Condition:
+def _rotating_condition(
+    facts: WorldFacts, key: MembershipKey, held: StoredKeys, rotation: Rotation | None
+) -> Condition:
     kind = reasons.ROTATING
     step = rotation.step if rotation else Done()
     if blocked := _why_blocked(facts):
@@ -211,7 +218,7 @@ def _unknown_key_ids(facts: WorldFacts, key: MembershipKey) -> list[str]:
     return [key_id for key_id in wanted if key_id in unknown_ids and key_id not in facts.membership.statements]
 
 
-def _revocations(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[str]) -> Condition:
+def _revocations_condition(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[str]) -> Condition:
     kind, plan = reasons.REVOCATIONS_CONVERGED, facts.membership.revocations
     wanted = [entry.key_id for entry in key.spec.revoked]
     refused = [plan.refused[key_id] for key_id in wanted if key_id in plan.refused]
@@ -235,7 +242,7 @@ def _revocations(facts: WorldFacts, key: MembershipKey, unknown_ids: Sequence[st
 
 
 def _pending_wait(
-    facts: WorldFacts, held: HeldKeys, *, ready: Condition, rotating: Condition, revocations: Condition
+    facts: WorldFacts, held: StoredKeys, *, ready: Condition, rotating: Condition, revocations: Condition
 ) -> Condition | None:
     """Return the condition that needs a deadline. An unapplied revocation has one even in a World that is paused."""
     if revocations.status == FALSE and revocations.reason != reasons.UNKNOWN_KEY:
@@ -258,8 +265,8 @@ _OVERDUE = {
 """The reason and the start of the message for Degraded, by the type of the overdue condition."""
 
 
-def _degraded(
-    facts: WorldFacts, key: MembershipKey, held: HeldKeys, *, overdue: Condition | None, referenced_key_id: str
+def _degraded_condition(
+    facts: WorldFacts, key: MembershipKey, held: StoredKeys, *, overdue: Condition | None, referenced_key_id: str
 ) -> Condition:
     kind = reasons.DEGRADED
     if problem := facts.wrong_keys.get(f"MembershipKey {key.name}"):

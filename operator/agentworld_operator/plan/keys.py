@@ -19,12 +19,12 @@ KEY_LABEL = "agentworld.dev/membership-key"
 SPEC_GENERATION = "agentworld.dev/spec-generation"
 """The ``spec.generation`` for which a key was made: rotation by the clock makes more generations than that."""
 
-PROGRESS = "agentworld.dev/rotation-progress"
+ROTATION_PROGRESS = "agentworld.dev/rotation-progress"
 """What a rotation has to remember about the generation: since when it is trusted, and signs."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class HeldKey:
+class StoredKey:
     """One generation of a MembershipKey in its Secret; ``signer`` is None once the private key was destroyed."""
 
     secret: str
@@ -36,24 +36,24 @@ class HeldKey:
 
 
 @dataclass(frozen=True, kw_only=True)
-class HeldKeys:
+class StoredKeys:
     """All generations of one MembershipKey in order, and what is wrong with the Secrets that cannot be used."""
 
     name: str
-    keys: tuple[HeldKey, ...] = ()
+    keys: tuple[StoredKey, ...] = ()
     problems: tuple[InvalidField, ...] = ()
 
     @property
-    def newest(self) -> HeldKey | None:
+    def newest(self) -> StoredKey | None:
         """The generation with the highest number."""
         return self.keys[-1] if self.keys else None
 
     @property
-    def usable(self) -> tuple[HeldKey, ...]:
+    def usable(self) -> tuple[StoredKey, ...]:
         """The generations whose private key still exists."""
         return tuple(key for key in self.keys if key.signer is not None)
 
-    def by_id(self, key_id: str) -> HeldKey | None:
+    def by_id(self, key_id: str) -> StoredKey | None:
         """Returns the generation with that key id."""
         return next((key for key in self.keys if key.entry.key_id == key_id), None)
 
@@ -67,10 +67,11 @@ class HeldKeys:
         )
 
 
-def read_keys(names: Iterable[str], secrets: Mapping[str, Object]) -> dict[str, HeldKeys]:
+def read_keys(names: Iterable[str], secrets: Mapping[str, Object]) -> dict[str, StoredKeys]:
     """Returns the generations of each MembershipKey from the world's Secrets."""
     return {
-        name: _held(name, [secret for secret in secrets.values() if label(secret, KEY_LABEL) == name]) for name in names
+        name: _read_generations(name, [secret for secret in secrets.values() if label(secret, KEY_LABEL) == name])
+        for name in names
     }
 
 
@@ -84,19 +85,19 @@ def read_private_key(secret: Mapping[str, object], entry: str, *, where: str) ->
     return Ed25519Signer.from_pem(data[entry], field=f"{where}, entry {entry}")
 
 
-def _held(name: str, secrets: list[Object]) -> HeldKeys:
-    keys: list[HeldKey] = []
+def _read_generations(name: str, secrets: list[Object]) -> StoredKeys:
+    keys: list[StoredKey] = []
     problems: list[InvalidField] = []
     for secret in secrets:
         try:
-            keys.append(_held_key(name, secret))
+            keys.append(_read_generation(name, secret))
         except InvalidField as error:
             problems.append(error)
     ordered = tuple(sorted(keys, key=lambda item: item.entry.generation))
-    return HeldKeys(name=name, keys=ordered, problems=tuple(problems))
+    return StoredKeys(name=name, keys=ordered, problems=tuple(problems))
 
 
-def _held_key(key: str, secret: Object) -> HeldKey:
+def _read_generation(key: str, secret: Object) -> StoredKey:
     where = f"Secret {name_of(secret)}"
     number = name_of(secret).removeprefix(f"{key}-g")
     if not number.isdecimal():
@@ -112,7 +113,7 @@ def _held_key(key: str, secret: Object) -> HeldKey:
         signer = read_private_key(secret, PRIVATE_KEY, where=where)
         public_key = signer.public_key
     else:
-        public_key = _public_key(data, where)
+        public_key = _read_public_key(data, where)
     stated = data.get("key-id", b"").decode(errors="replace").strip()
     if stated != key_id_of(public_key):
         raise InvalidField(
@@ -122,16 +123,16 @@ def _held_key(key: str, secret: Object) -> HeldKey:
             remedy="restore the Secret, or raise spec.generation of the MembershipKey",
         )
     asked = annotation(secret, SPEC_GENERATION)
-    return HeldKey(
+    return StoredKey(
         secret=name_of(secret),
         entry=key_entry(public_key, int(number)),
         asked=int(asked) if asked.isdecimal() else int(number),
         signer=signer,
-        progress=_progress(annotation(secret, PROGRESS)),
+        progress=_parse_progress(annotation(secret, ROTATION_PROGRESS)),
     )
 
 
-def _public_key(data: Mapping[str, bytes], where: str) -> bytes:
+def _read_public_key(data: Mapping[str, bytes], where: str) -> bytes:
     try:
         public_key = bytes.fromhex(data.get("public-key", b"").decode(errors="replace"))
     except ValueError:
@@ -145,12 +146,12 @@ def _public_key(data: Mapping[str, bytes], where: str) -> bytes:
     return public_key
 
 
-def progress_text(progress: RotationProgress) -> str:
+def format_progress(progress: RotationProgress) -> str:
     """Returns the progress of a rotation as the annotation keeps it."""
     return json.dumps(dataclasses.asdict(progress), sort_keys=True)
 
 
-def _progress(text: str) -> RotationProgress:
+def _parse_progress(text: str) -> RotationProgress:
     """Returns the progress that an annotation keeps; one that cannot be read is lost, and the waits begin again."""
     try:
         data = json.loads(text)

@@ -72,7 +72,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
     identity = template.identity.secret_ref
     volumes = [
         {"name": "data", "persistentVolumeClaim": {"claimName": claim}},
-        *_documents(world.name, f"{node.name}.json"),
+        *_config_volumes(world.name, f"{node.name}.json"),
         _secret_volume("keys", objects.key_dir_secret(node.name)),
         _secret_volume(
             "identity",
@@ -85,11 +85,11 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
     ]
     mounts = [
-        *_mounts(),
-        {"name": "keys", "mountPath": files.KEYS, "readOnly": True},
-        {"name": "identity", "mountPath": files.IDENTITY, "readOnly": True},
-        {"name": "sinks", "mountPath": files.SINKS, "readOnly": True},
-        {"name": "api-access", "mountPath": _TOKEN_FOLDER, "readOnly": True},
+        *_common_mounts(),
+        {"name": "keys", "mountPath": files.KEYS_DIR, "readOnly": True},
+        {"name": "identity", "mountPath": files.IDENTITY_DIR, "readOnly": True},
+        {"name": "sinks", "mountPath": files.SINKS_DIR, "readOnly": True},
+        {"name": "api-access", "mountPath": _TOKEN_DIR, "readOnly": True},
     ]
     spec: dict[str, Any] = {
         "hostname": node.name,
@@ -98,7 +98,7 @@ def validator_pod(topology: Topology, node: NodePlan, image: Image, *, claim: st
         "restartPolicy": "Always",
         "containers": [_node_container(topology, image, template, f"{node.name}.json", mounts)],
         "volumes": volumes,
-        **_common(topology, template, "validator", image),
+        **_common_pod_spec(topology, template, "validator", image),
     }
     return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}
 
@@ -123,21 +123,21 @@ def follower_deployment(topology: Topology, kind: str, image: Image) -> Object:
     world = topology.world
     name, spec = objects.follower_name(world.name, kind), follower_spec(world, kind)
     template, file = spec.template, f"{files.follower_id(topology, kind)}.json"
-    container = _node_container(topology, image, template, file, _mounts())
+    container = _node_container(topology, image, template, file, _common_mounts())
     # Not an argument: the World may name an older image, which would refuse it.
     container["env"].append({"name": "AGENTWORLD_DRAIN_SECONDS", "value": str(DRAIN_SECONDS)})
-    make_identity = ["keys", "generate", "--force", f"{files.DATA}/{files.IDENTITY_FILE}"]
+    make_identity = ["keys", "generate", "--force", f"{files.DATA_DIR}/{files.IDENTITY_FILE}"]
     identity = _container(topology, image, template, "identity", make_identity)
-    identity["volumeMounts"] = [mount for mount in _mounts() if mount["name"] in ("data", "tmp")]
+    identity["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] in ("data", "tmp")]
     pod_spec: dict[str, Any] = {
         "initContainers": [identity],
         "containers": [container],
         "volumes": [
             {"name": "data", "emptyDir": {}},
-            *_documents(world.name, file),
+            *_config_volumes(world.name, file),
             {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}},
         ],
-        **_common(topology, template, kind, image),
+        **_common_pod_spec(topology, template, kind, image),
     }
     meta = metadata(world.metadata, name, component=kind)
     config = "".join(files.config_file(files.follower_config(topology, node)) for node in topology.followers(kind)[:1])
@@ -182,9 +182,9 @@ def genesis_pod(topology: Topology, image: Image) -> Object:
     # It answers once it has the genesis; each try before that counts as one that has not started.
     container["ports"] = [{"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"}]
     container["startupProbe"] = _probe("/livez", period=2, failures=150)
-    container["volumeMounts"] = [mount for mount in _mounts() if mount["name"] == "tmp"]
+    container["volumeMounts"] = [mount for mount in _common_mounts() if mount["name"] == "tmp"]
     spec = {"hostname": "genesis", "containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]}
-    spec |= _common(topology, template, "genesis", image)
+    spec |= _common_pod_spec(topology, template, "genesis", image)
     meta = metadata(world.metadata, objects.genesis_pod(world.name), component="genesis")
     meta["labels"] |= NO_MESH_LABELS
     meta["annotations"] |= {**NO_MESH_ANNOTATIONS, **NO_DATA_ANNOTATIONS, TEMPLATE_HASH: digest_of(spec)}
@@ -228,7 +228,7 @@ def _node_container(
     topology: Topology, image: Image, template: PodTemplate, config: str, mounts: list[dict[str, Any]]
 ) -> dict[str, Any]:
     return {
-        **_container(topology, image, template, "node", ["node", "--config", f"{files.CONFIG}/{config}"]),
+        **_container(topology, image, template, "node", ["node", "--config", f"{files.CONFIG_DIR}/{config}"]),
         "ports": [
             {"name": "p2p", "containerPort": topology.world.spec.network.port, "protocol": "TCP"},
             {"name": "http", "containerPort": files.HTTP_PORT, "protocol": "TCP"},
@@ -258,7 +258,7 @@ def _container(topology: Topology, image: Image, template: PodTemplate, name: st
     }
 
 
-def _common(topology: Topology, template: PodTemplate, component: str, image: Image) -> dict[str, Any]:
+def _common_pod_spec(topology: Topology, template: PodTemplate, component: str, image: Image) -> dict[str, Any]:
     """Returns what all pods of a world share, and what the template says about their place."""
     spec = topology.world.spec
     result: dict[str, Any] = {
@@ -279,7 +279,10 @@ def _common(topology: Topology, template: PodTemplate, component: str, image: Im
     optional: dict[str, Any] = {
         "imagePullSecrets": [{"name": secret.name} for secret in spec.image.pull_secrets],
         "nodeSelector": template.node_selector,
-        "tolerations": [*template.tolerations, *(_moves_soon(template) if component in FOLLOWERS else ())],
+        "tolerations": [
+            *template.tolerations,
+            *(_fast_eviction_tolerations(template) if component in FOLLOWERS else ()),
+        ],
         "affinity": template.affinity,
         "priorityClassName": template.priority_class_name,
     }
@@ -287,7 +290,7 @@ def _common(topology: Topology, template: PodTemplate, component: str, image: Im
     return result
 
 
-def _moves_soon(template: PodTemplate) -> list[dict[str, Any]]:
+def _fast_eviction_tolerations(template: PodTemplate) -> list[dict[str, Any]]:
     """Returns tolerations by which a pod without data leaves a dead machine soon; Kubernetes lets it stay for 300 s.
 
     What a person says about the same taints counts instead; a toleration without a key is about all of them.
@@ -300,16 +303,16 @@ def _moves_soon(template: PodTemplate) -> list[dict[str, Any]]:
     ]
 
 
-def _mounts() -> list[dict[str, Any]]:
+def _common_mounts() -> list[dict[str, Any]]:
     return [
-        {"name": "data", "mountPath": files.DATA},
-        {"name": "config", "mountPath": files.CONFIG, "readOnly": True},
-        {"name": "genesis", "mountPath": files.GENESIS, "readOnly": True},
+        {"name": "data", "mountPath": files.DATA_DIR},
+        {"name": "config", "mountPath": files.CONFIG_DIR, "readOnly": True},
+        {"name": "genesis", "mountPath": files.GENESIS_DIR, "readOnly": True},
         {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108
     ]
 
 
-def _documents(world: str, config: str) -> list[dict[str, Any]]:
+def _config_volumes(world: str, config: str) -> list[dict[str, Any]]:
     """Returns the volumes with the node's configuration, the files that all nodes share, and the genesis."""
     items = [{"key": key, "path": key} for key in (config, PEERS_FILE, SETTINGS_FILE)]
     return [
@@ -340,7 +343,7 @@ def _probe(path: str, *, period: int, failures: int) -> dict[str, Any]:
 
 # Security settings: the restricted Pod Security Standard.
 
-_TOKEN_FOLDER = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a folder, not a secret
+_TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a folder, not a secret
 
 
 def _pod_security(user_id: int | None) -> dict[str, Any]:

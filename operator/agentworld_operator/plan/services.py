@@ -121,7 +121,7 @@ def with_addresses(topology: Topology, live: Mapping[str, Object]) -> Topology:
     return dataclasses.replace(topology, nodes=tuple(nodes))
 
 
-def without_address(topology: Topology) -> list[str]:
+def services_without_address(topology: Topology) -> list[str]:
     """Returns the Services whose load balancers have yet to give validators their addresses."""
     join = topology.world.spec.join
     waits = join is not None and join.service.type == "LoadBalancer"
@@ -130,7 +130,7 @@ def without_address(topology: Topology) -> list[str]:
 
 def pending_load_balancers(topology: Topology, live: Mapping[str, Object]) -> list[str]:
     """Return the names of the existing Services that the World needs an address for, and that have none yet."""
-    names = without_address(topology)
+    names = services_without_address(topology)
     for kind in FOLLOWERS:
         spec, name = follower_spec(topology.world, kind), objects.follower_name(topology.world.name, kind)
         load_balancer = (live.get(name, {}).get("status") or {}).get("loadBalancer") or {}
@@ -160,13 +160,13 @@ def disruption_budget(
         own = [node.node_id for node in topology.nodes]
         everybody, weights = [*weights], {name: weight for name, weight in weights.items() if name in own}
         # While no node says how the world is, one at a time.
-        tolerates = 1 if directory is None else _spare(directory, weights, everybody)
+        tolerates = 1 if directory is None else _count_evictable(directory, weights, everybody)
     if tolerates < 1:
         return None
     if topology.party and directory is not None:
         # A world that stands still with all of them loses nothing by a drain.
         is_moving = is_quorum(directory, {*present, *weights})
-        tolerates = _spare(directory, weights, present) if is_moving else len(weights)
+        tolerates = _count_evictable(directory, weights, present) if is_moving else len(weights)
     names_ready = list(ready)
     others = [node for node in topology.nodes if node.name in names_ready and node.node_id not in weights]
     return {
@@ -183,7 +183,7 @@ def disruption_budget(
     }
 
 
-def _spare(directory: Directory, own: Mapping[str, int], present: Iterable[str]) -> int:
+def _count_evictable(directory: Directory, own: Mapping[str, int], present: Iterable[str]) -> int:
     """Returns how many of a party's members may go, the heaviest first, while the others that are present stay."""
     others, order = [name for name in present if name not in own], sorted(own, key=lambda name: -own[name])
     return sum(is_quorum(directory, [*others, *order[gone:]]) for gone in range(1, len(order) + 1))
@@ -211,12 +211,15 @@ def network_policies(
         return []
     peers = [{"podSelector": {"matchLabels": {WORLD_LABEL: world.name}}}]
     p2p = [_port(number) for number in sorted({world.spec.network.port, *peer_ports})]
-    egress = [_names(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_to_parties(elsewhere)]
+    egress = [_dns_rule(), {"to": peers, "ports": [*p2p, _port(HTTP_PORT)]}, *_party_egress_rules(elsewhere)]
     # The address of the API server is not known to a policy; its ports are.
     api_server = [{"ports": [_port(number) for number in api_server_ports]}] if _lease_names(topology) else []
     ingress = [
         {"from": peers, "ports": [*p2p, _port(HTTP_PORT)]},
-        {"from": [_operator(operator_namespace), *(dict(reader) for reader in readers)], "ports": [_port(HTTP_PORT)]},
+        {
+            "from": [_operator_peer(operator_namespace), *(dict(reader) for reader in readers)],
+            "ports": [_port(HTTP_PORT)],
+        },
         # Where other parties come from is not known, and a load balancer may hide it.
         *([{"ports": p2p}] if any(node.address for node in topology.nodes) else []),
     ]
@@ -236,8 +239,8 @@ def genesis_policies(topology: Topology, operator_namespace: str) -> list[Object
     world, join = topology.world, topology.world.spec.join
     if join is None or not world.spec.network.network_policy:
         return []
-    ingress = [{"from": [_operator(operator_namespace)], "ports": [_port(HTTP_PORT)]}]
-    egress = [_names(), *_to_parties(join.peers)]
+    ingress = [{"from": [_operator_peer(operator_namespace)], "ports": [_port(HTTP_PORT)]}]
+    egress = [_dns_rule(), *_party_egress_rules(join.peers)]
     return [_policy(topology, objects.genesis_pod(world.name), "genesis", ingress=ingress, egress=egress)]
 
 
@@ -257,7 +260,7 @@ def _policy(
     }
 
 
-def _operator(namespace: str) -> Object:
+def _operator_peer(namespace: str) -> Object:
     labels = {"app.kubernetes.io/part-of": "agent-world", "app.kubernetes.io/component": "operator"}
     return {
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
@@ -265,12 +268,12 @@ def _operator(namespace: str) -> Object:
     }
 
 
-def _names() -> Object:
+def _dns_rule() -> Object:
     # Ports count after the address of a Service was translated: the DNS servers of OpenShift listen on 5353.
     return {"ports": [_port(number, protocol) for number in (53, 5353) for protocol in ("UDP", "TCP")]}
 
 
-def _to_parties(addresses: Iterable[str]) -> list[Object]:
+def _party_egress_rules(addresses: Iterable[str]) -> list[Object]:
     """Returns the rule that lets nodes out at the ports of these addresses: a policy knows no names of hosts."""
     numbers = sorted({_port_of(address) for address in addresses})
     return [{"ports": [_port(number) for number in numbers]}] if numbers else []
@@ -292,7 +295,7 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
     def meta() -> dict[str, object]:
         return metadata(world, node.name, component="validator", validator=node.name)
 
-    events = [{"apiGroups": [""], "resources": ["events"], "verbs": ["create"]}] if _makes_events(topology) else []
+    events = [{"apiGroups": [""], "resources": ["events"], "verbs": ["create"]}] if _has_event_sink(topology) else []
     names = _lease_names(topology, node)
     found: list[Object] = [
         {
@@ -326,7 +329,7 @@ def node_access(topology: Topology, node: NodePlan) -> list[Object]:
     return found if names else found[:1]
 
 
-def _makes_events(topology: Topology) -> bool:
+def _has_event_sink(topology: Topology) -> bool:
     return any(sink.event is not None for sink in topology.world.spec.revocation.delivery.sinks)
 
 
@@ -334,7 +337,7 @@ def _lease_names(topology: Topology, *nodes: NodePlan) -> list[str]:
     """Returns the Leases that nodes need. Those of a party hold none; they read in one whose Events they make."""
     name = topology.world.name
     if topology.party:
-        return [objects.sequencer_lease(name)] if _makes_events(topology) else []
+        return [objects.sequencer_lease(name)] if _has_event_sink(topology) else []
     replays = [objects.redelivery_lease(name, node.name) for node in nodes]
     return [objects.sequencer_lease(name), objects.reconcile_lease(name), *replays]
 

@@ -18,7 +18,7 @@ from agentworld_operator.resources.objects import Object, metadata
 Reference = tuple[str, str, str]
 """Kind, namespace and name of an object that a person has made."""
 
-HIDDEN: Object = {}
+UNREADABLE: Object = {}
 """Stands for a Service in a namespace that the operator may not read."""
 
 Rule = dict[str, Any]
@@ -36,11 +36,11 @@ class Sinks:
     egress: tuple[Rule, ...] = ()
 
 
-def references(world: World, restored: RestoreSpec | None = None) -> list[Reference]:
+def referenced_objects(world: World, restored: RestoreSpec | None = None) -> list[Reference]:
     """Returns the objects that the sinks and the object stores of a World name, or may name."""
     namespace = world.metadata.namespace
-    named = [("Secret", namespace, item.name) for item in _secrets(world, restored)]
-    services = [_service_of(_target(url)[0], namespace) for url in _urls(world, restored)]
+    named = [("Secret", namespace, item.name) for item in _secret_entries(world, restored)]
+    services = [_service_of(_host_and_port(url)[0], namespace) for url in _urls(world, restored)]
     return list(dict.fromkeys([*named, *(item for item in services if item is not None)]))
 
 
@@ -51,7 +51,7 @@ def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored:
     """
     spec, namespace = world.spec.revocation.delivery, world.metadata.namespace
     data, missing, egress = {}, [], list[Rule]()
-    for item in _secrets(world, restored):
+    for item in _secret_entries(world, restored):
         secret = named.get(("Secret", namespace, item.name))
         value = ((secret or {}).get("data") or {}).get(item.key)
         if value:
@@ -60,8 +60,8 @@ def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored:
             says = f"there is no Secret {item.name}" if secret is None else f"Secret {item.name} is incomplete"
             missing.append(f"{says}: a sink of alerts needs its entry {item.key}")
     for url in _urls(world, restored):
-        host, port = _target(url)
-        rule = _rule(host, port, _service_of(host, namespace), named)
+        host, port = _host_and_port(url)
+        rule = _egress_rule(host, port, _service_of(host, namespace), named)
         if rule is not None and rule not in egress:
             egress.append(rule)
     meta = metadata(world.metadata, objects.sinks_secret(world.name), component="sinks")
@@ -69,7 +69,7 @@ def plan_sinks(world: World, named: Mapping[Reference, Object | None], restored:
     return Sinks(secret=secret if data else None, missing=tuple(missing), egress=tuple(egress))
 
 
-def _secrets(world: World, restored: RestoreSpec | None) -> tuple[SecretEntry, ...]:
+def _secret_entries(world: World, restored: RestoreSpec | None) -> tuple[SecretEntry, ...]:
     past = restored.from_ if restored else None
     return tuple(dict.fromkeys([*world.spec.secrets, *(past.secrets if past else ())]))
 
@@ -79,7 +79,7 @@ def _urls(world: World, restored: RestoreSpec | None) -> list[str]:
     return [*(web.url for web in world.spec.revocation.delivery.web_sinks), *(store.url for store in stores if store)]
 
 
-def _target(url: str) -> tuple[str, int]:
+def _host_and_port(url: str) -> tuple[str, int]:
     """Returns host and port of a URL; port 0 for one that is none."""
     try:
         parts = urlsplit(url)
@@ -100,7 +100,9 @@ def _service_of(host: str, namespace: str) -> Reference | None:
     return ("Service", place, name) if len(parts) <= 2 and is_id(name) and is_id(place) else None
 
 
-def _rule(host: str, port: int, service: Reference | None, named: Mapping[Reference, Object | None]) -> Rule | None:
+def _egress_rule(
+    host: str, port: int, service: Reference | None, named: Mapping[Reference, Object | None]
+) -> Rule | None:
     """Returns the rule that lets validators reach a sink, None for a URL that leads nowhere."""
     ports = [{"port": port, "protocol": "TCP"}]
     live = None if service is None else named.get(service)
@@ -109,7 +111,7 @@ def _rule(host: str, port: int, service: Reference | None, named: Mapping[Refere
     if service is not None and live is not None:
         place = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": service[1]}}}
         spec = live.get("spec") or {}
-        if live is HIDDEN:
+        if live is UNREADABLE:
             return {"to": [place]}
         if spec.get("selector"):
             # Rules count after the address of the Service was translated: they name its pods and their ports.

@@ -53,22 +53,22 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
             "phase": world_phase(facts, conditions),
             # Kept while the genesis is gone, as it tells which one is the right one.
             "genesisHash": facts.genesis_hash or before.get("genesisHash"),
-            "head": _head(facts, before.get("head") or {}),
-            "sequencer": _sequencer(facts),
-            "validators": _validators(facts),
+            "head": _head_status(facts, before.get("head") or {}),
+            "sequencer": _sequencer_status(facts),
+            "validators": _validator_counts(facts),
             "card": facts.card,
-            "parties": _parties(facts, before.get("parties") or []),
+            "parties": _party_rows(facts, before.get("parties") or []),
             "selector": ",".join(f"{key}={value}" for key, value in sorted(selector(world.name, "validator").items())),
-            "directory": _directory(facts, before.get("directory") or {}),
-            "revocations": _revocations(facts),
+            "directory": _directory_status(facts, before.get("directory") or {}),
+            "revocations": _revocation_rows(facts),
             "revokedKeys": len(facts.membership.statements),
-            "reconcile": _reconcile(facts, before.get("reconcile") or {}),
+            "reconcile": _comparison_status(facts, before.get("reconcile") or {}),
             "replay": rows,
             "deadLetters": sum(int(row.get("deadLetters") or 0) for row in rows),
             "alerts": alert_totals(facts, rows, before.get("alerts") or {}),
             "evidence": evidence_rows(facts, before.get("evidence") or []),
-            "observers": _observers(facts),
-            "storage": _storage(facts, before.get("storage") or {}),
+            "observers": _observer_status(facts),
+            "storage": _storage_status(facts, before.get("storage") or {}),
             "endpoints": _endpoints(facts),
         },
     )
@@ -147,7 +147,7 @@ def world_phase(facts: WorldFacts, conditions: list[Condition]) -> str:
     return "Progressing" if by_type[reasons.PROGRESSING].status == TRUE else "Ready"
 
 
-def _head(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
+def _head_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
     head = facts.head
     if head is None or head.height < int(before.get("height") or 0) <= facts.reached:
         # Too few of those that know it answer just now; a committed head goes back by a person's word alone.
@@ -164,11 +164,11 @@ def _head(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
     )
 
 
-def _sequencer(facts: WorldFacts) -> dict[str, Any]:
+def _sequencer_status(facts: WorldFacts) -> dict[str, Any]:
     if facts.topology.party:
         return {}
     holder, term = facts.writer
-    trouble = facts.lease_trouble()
+    trouble = facts.find_lease_problem()
     return {
         # A holder that is no validator, which only an edit can have made, writes no blocks.
         "holder": "" if trouble is not None and trouble[0] == reasons.UNKNOWN_WRITER else holder,
@@ -177,7 +177,7 @@ def _sequencer(facts: WorldFacts) -> dict[str, Any]:
     }
 
 
-def _validators(facts: WorldFacts) -> dict[str, Any]:
+def _validator_counts(facts: WorldFacts) -> dict[str, Any]:
     topology, members = facts.topology, facts.topology.members
     desired, ready = len(members), len([node for node in members if facts.is_ready(node)])
     planned = quorum_of(sum(node.weight for node in members), topology.world.spec.consensus.fault_model)
@@ -197,7 +197,7 @@ def _validators(facts: WorldFacts) -> dict[str, Any]:
     return {**found, "votes": f"{sum(weights.get(name, 0) for name in facts.available)}/{sum(weights.values())}"}
 
 
-def _parties(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
+def _party_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
     """Returns a row for each party, as the nodes of this one see it; while none does, nobody is known to be there."""
     directory = facts.membership.in_force
     if directory is None or not facts.topology.party:
@@ -217,7 +217,7 @@ def _parties(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Sequence
     ]
 
 
-def _directory(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
+def _directory_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
     if facts.directory is None:
         return before
     return {
@@ -227,7 +227,7 @@ def _directory(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any
     }
 
 
-def _revocations(facts: WorldFacts) -> list[dict[str, Any]]:
+def _revocation_rows(facts: WorldFacts) -> list[dict[str, Any]]:
     """Returns a row for each revoked key, the last one first."""
     rows = []
     listeners = len(facts.listeners)
@@ -249,7 +249,7 @@ def _revocations(facts: WorldFacts) -> list[dict[str, Any]]:
     return rows
 
 
-def _reconcile(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
+def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any]:
     latest = facts.comparison
     if latest is None:
         return before
@@ -268,14 +268,14 @@ def _reconcile(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, Any
     }
 
 
-def _observers(facts: WorldFacts) -> dict[str, Any]:
+def _observer_status(facts: WorldFacts) -> dict[str, Any]:
     if not facts.topology.followers("observer"):
         return {}
     ready = len([pod for pod in facts.observers.values() if pod.ready])
     return without_empty({"ready": ready, "address": facts.observer_address})
 
 
-def _storage(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, Any]:
+def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, Any]:
     found = facts.storage
     shown = {
         "holders": found.holders,
@@ -307,8 +307,8 @@ def _endpoints(facts: WorldFacts) -> dict[str, Any]:
 
 # Validator status: phase and conditions.
 
-_SILENT = "is that machine up and reached, does the process run? When they are, it comes back by itself"
-_FAILED = (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
+_UNRESPONSIVE_ADVICE = "is that machine up and reached, does the process run? When they are, it comes back by itself"
+_FAILED_REASONS = (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
 
 
 def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any]) -> dict[str, Any]:
@@ -322,11 +322,11 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     held = facts.held.get(node.key)
     active = held.by_id(facts.membership.active.get(node.key, "")) if held else None
     conditions = [
-        _ready(facts, node, stage),
-        _in_sync(facts, node),
-        _member(facts, node),
-        _key_ready(facts, node),
-        _degraded(facts, node),
+        _ready_condition(facts, node, stage),
+        _in_sync_condition(facts, node),
+        _member_condition(facts, node),
+        _key_ready_condition(facts, node),
+        _degraded_condition(facts, node),
     ]
     result = fit_to_schema(
         ValidatorStatus,
@@ -336,7 +336,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
             "peerId": facts.membership.peer_ids.get(node.name, ""),
             "publicKey": active.entry.public_key.hex() if active else "",
             "pod": node.name if facts.pod(node.name).exists else "",
-            **_seen(facts, status, before),
+            **_reported_fields(facts, status, before),
             "evidence": evidence_rows(facts, before.get("evidence") or [], validator_id=node.node_id),
         },
     )
@@ -355,7 +355,7 @@ def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
         return "Draining"
     if facts.is_suspended(node):
         return "Suspended"
-    if pod.reason in _FAILED:
+    if pod.reason in _FAILED_REASONS:
         return "Failed"
     if not pod.exists or pod.reason:
         return "Pending"
@@ -368,7 +368,7 @@ def validator_phase(facts: WorldFacts, node: NodePlan) -> str:
     return "Voting" if status.voting else "Starting"
 
 
-def _degraded(facts: WorldFacts, node: NodePlan) -> Condition:
+def _degraded_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     """Returns what the cluster refuses; while it does, the API server lets a person take back what storage says."""
     kind, pod = reasons.DEGRADED, facts.pod(node.name)
     if pod.reason:
@@ -398,7 +398,7 @@ def _sync_blocker(status: NodeStatus) -> str:
     return ""
 
 
-def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
+def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
     kind, pod = reasons.READY, facts.pod(node.name)
     if facts.obstacle:
         return false(kind, facts.obstacle[0], WORLD_WAITS)
@@ -436,13 +436,15 @@ def _ready(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
         reason, message = pod.reason, pod.message
     elif stage == "Starting" and facts.is_silent(node):
         reason = reasons.NODES_UNREACHABLE
-        message = f"pod {node.name} was started on {pod.place or 'a machine'} and does not answer: {_SILENT}"
+        message = (
+            f"pod {node.name} was started on {pod.place or 'a machine'} and does not answer: {_UNRESPONSIVE_ADVICE}"
+        )
     elif stage == "Starting" and facts.is_member(node) and node.name in facts.statuses:
         message = "it is in sync, but has no key that the others trust yet"
     return false(kind, reason, message)
 
 
-def _in_sync(facts: WorldFacts, node: NodePlan) -> Condition:
+def _in_sync_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     kind, status = reasons.IN_SYNC, facts.statuses.get(node.name)
     if status is None:
         return unknown(kind, reasons.NODES_UNREACHABLE, "the node does not answer")
@@ -451,7 +453,7 @@ def _in_sync(facts: WorldFacts, node: NodePlan) -> Condition:
     return false(kind, reasons.SYNCING, f"{status.sync_state or 'starting'}")
 
 
-def _member(facts: WorldFacts, node: NodePlan) -> Condition:
+def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     kind = reasons.MEMBER
     if not node.votes:
         return false(kind, reasons.SERVING, "it has not the role validator: it keeps and serves blocks")
@@ -470,7 +472,7 @@ def _member(facts: WorldFacts, node: NodePlan) -> Condition:
     return false(kind, reasons.JOINING, "the others take it in once it is in sync")
 
 
-def _key_ready(facts: WorldFacts, node: NodePlan) -> Condition:
+def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
     kind, held = reasons.KEY_READY, facts.held.get(node.key)
     problem = facts.wrong_keys.get(f"MembershipKey {node.key}")
     if problem is not None:
@@ -486,7 +488,7 @@ def _key_ready(facts: WorldFacts, node: NodePlan) -> Condition:
     return true(kind)
 
 
-def _seen(facts: WorldFacts, status: NodeStatus | None, before: Mapping[str, Any]) -> Mapping[str, Any]:
+def _reported_fields(facts: WorldFacts, status: NodeStatus | None, before: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns what the node says of itself; what it said last when it does not answer."""
     if status is None:
         names = ("head", "lag", "directoryEpoch", "revokedSetHash")
@@ -515,16 +517,16 @@ def evidence_rows(
     rows = {str(row.get("hash")): dict(row) for row in before}
     for content_hash, item in sorted(facts.evidence.items()):
         if content_hash in rows:
-            rows[content_hash].setdefault("proof", _proof(item))
+            rows[content_hash].setdefault("proof", _encode_proof(item))
             continue
         if validator_id not in (None, offender_of(item)):
             continue
-        row = _row(content_hash, item, now_ms=facts.now_ms)
+        row = _evidence_row(content_hash, item, now_ms=facts.now_ms)
         rows[content_hash] = row if validator_id is not None else {"validator": offender_of(item), **row}
     return list(rows.values())
 
 
-def _row(content_hash: str, item: Equivocation, *, now_ms: int) -> dict[str, Any]:
+def _evidence_row(content_hash: str, item: Equivocation, *, now_ms: int) -> dict[str, Any]:
     vote = item.first
     return without_empty(
         {
@@ -536,11 +538,11 @@ def _row(content_hash: str, item: Equivocation, *, now_ms: int) -> dict[str, Any
             "firstBlockHash": vote.block_hash,
             "secondBlockHash": item.second.block_hash,
             "observedTime": timestamp(now_ms),
-            "proof": _proof(item),
+            "proof": _encode_proof(item),
         }
     )
 
 
-def _proof(item: Equivocation) -> str:
+def _encode_proof(item: Equivocation) -> str:
     # Votes and proposals hold no lists and no texts without a bound: 707 bytes at most, whatever was signed.
     return to_base64(encode(item))

@@ -8,7 +8,7 @@ from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_operator.plan.facts import WorldFacts
-from agentworld_operator.plan.pod_state import PodFacts
+from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.resources.objects import Object, bytes_of, is_name, requested_storage
 
 MIB, GIB = 1 << 20, 1 << 30
@@ -69,7 +69,7 @@ def with_ways_out(facts: WorldFacts) -> WorldFacts:
     return dataclasses.replace(facts, pods={**facts.pods, **told})
 
 
-def _way_out(facts: WorldFacts, pod: PodFacts) -> str:
+def _way_out(facts: WorldFacts, pod: PodState) -> str:
     """Returns what else is possible than to bring the volume back.
 
     A command that deletes it is given only where another validator answers and has all that the world ever had.

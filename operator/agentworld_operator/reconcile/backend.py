@@ -24,8 +24,14 @@ from agentworld_core.planning.topology import FOLLOWERS, NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer, key_id_of
 from agentworld_operator.plan import files
 from agentworld_operator.plan.files import documents_config_map
-from agentworld_operator.plan.keys import PROGRESS, SPEC_GENERATION, progress_text, read_keys, read_private_key
-from agentworld_operator.plan.pod_state import pod_facts
+from agentworld_operator.plan.keys import (
+    ROTATION_PROGRESS,
+    SPEC_GENERATION,
+    format_progress,
+    read_keys,
+    read_private_key,
+)
+from agentworld_operator.plan.pod_state import read_pod_state
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.resources import objects
@@ -58,7 +64,7 @@ class KubernetesHome:
         self.identities: dict[str, Ed25519Signer] = {}
         validators = [applier.our("Pod", node.name) for node in topology.nodes if node.kind == "validator"]
         live = [*validators, *(pod for kind in FOLLOWERS for pod in applier.pods_of(kind))]
-        self.pods = {name_of(pod): pod_facts(name_of(pod), pod) for pod in live if pod is not None}
+        self.pods = {name_of(pod): read_pod_state(name_of(pod), pod) for pod in live if pod is not None}
 
     # Private keys
 
@@ -160,14 +166,14 @@ class KubernetesHome:
         newest = self.held[key].newest
         live = self._applier.live("Secret", newest.secret) if newest is not None else None
         if newest is not None and newest.progress != progress and live is not None:
-            await self._applier.annotate(live, {PROGRESS: progress_text(progress)})
+            await self._applier.annotate(live, {ROTATION_PROGRESS: format_progress(progress)})
             self._read_again(key)
         if active_key_id and not self._validators[key]:
             self._signing[key] = active_key_id
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
         """Writes the Secret that a validator's pod mounts as its key folder."""
-        await self._applier.ensure(files.key_folder_secret(self._world, node.name, signers, active_key_id))
+        await self._applier.ensure(files.key_dir_secret(self._world, node.name, signers, active_key_id))
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
         """Removes the private half of keys from their Secrets; the public half stays as a record."""

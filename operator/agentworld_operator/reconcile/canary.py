@@ -23,7 +23,7 @@ def canary_trouble(here: Pass, node: NodePlan) -> str:
     live = here.applier.our("Pod", canary.canary_name(node.name))
     if pod is None or live is None or not _counts(here, live, _next(here, node, pod)):
         return ""
-    trouble = canary.trouble_of(live)
+    trouble = canary.describe_failure(live)
     return f"{_BROKEN}: {trouble}" if trouble else ""
 
 
@@ -74,4 +74,4 @@ def _next(here: Pass, node: NodePlan, pod: Object) -> Object:
 
 def _counts(here: Pass, live: Object, desired: Object) -> bool:
     is_current = annotation(live, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
-    return is_current and not is_deleting(live) and not canary.is_spent(live, now_ms=here.now_ms)
+    return is_current and not is_deleting(live) and not canary.is_expired(live, now_ms=here.now_ms)

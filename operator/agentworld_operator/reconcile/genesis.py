@@ -99,14 +99,14 @@ async def ensure_genesis(here: Pass, *, acting: bool) -> GenesisResult:
 
 async def _renew(here: Pass) -> Draft | None:
     """Returns the directory without which a restored world cannot go on, while it lacks signatures."""
-    found = files.read_renewal(here.applier.our("ConfigMap", objects.rekey_config(here.world.name)))
+    found = files.read_rekey(here.applier.our("ConfigMap", objects.rekey_config(here.world.name)))
     if found is None or not found[1].lacks():
         return None
     draft = merge_stored_signatures(here.home, here.topology, found[1])
     if draft.lacks():
         await here.home.save_unsigned({draft.file_name: draft.encode()})
         return draft
-    await here.applier.ensure(files.renewal_config_map(here.world.metadata, draft, after=found[0]))
+    await here.applier.ensure(files.rekey_config_map(here.world.metadata, draft, after=found[0]))
     return None
 
 

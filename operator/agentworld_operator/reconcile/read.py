@@ -20,8 +20,8 @@ from agentworld_core.planning.topology import WORLD_LABEL, why_not_named
 from agentworld_core.world.modules.capacity import size_warning
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILD_KINDS, KubernetesApi
-from agentworld_operator.plan.pod_state import PodFacts
-from agentworld_operator.plan.sinks import HIDDEN, Reference
+from agentworld_operator.plan.pod_state import PodState
+from agentworld_operator.plan.sinks import UNREADABLE, Reference
 from agentworld_operator.reconcile.context import Context, Snapshot
 from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources.objects import Object, by_name, key_dir_secret, name_of
@@ -85,7 +85,7 @@ async def read_named(kube: KubernetesApi, references: Iterable[Reference]) -> di
         except KubernetesError as error:
             if error.status != 403:
                 raise
-            return HIDDEN
+            return UNREADABLE
 
     keys = list(references)
     return dict(zip(keys, await asyncio.gather(*(read(*key) for key in keys)), strict=True))
@@ -98,14 +98,14 @@ log = logging.getLogger(__name__)
 CHECKED_KEPT = 4096
 
 
-async def poll(context: Context, pods: Iterable[PodFacts]) -> dict[str, NodeStatus]:
+async def poll(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
     """Returns the status of every pod that answers, by pod name; all are asked at the same time."""
     asked = [pod for pod in pods if pod.address]
     answers = await asyncio.gather(*(_status(context, pod) for pod in asked))
     return {pod.name: answer for pod, answer in zip(asked, answers, strict=True) if answer is not None}
 
 
-def startups_of(context: Context, pods: Iterable[PodFacts]) -> dict[str, str]:
+def startups_of(context: Context, pods: Iterable[PodState]) -> dict[str, str]:
     """Return the progress of the nodes that were loading their data directories at the last ``poll``, by pod name."""
     return {pod.name: context.startups[pod.uid] for pod in pods if pod.address and pod.uid in context.startups}
 
@@ -181,7 +181,7 @@ def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
     return Fingerprint(facts, tuple(heights))
 
 
-async def has_drafts(context: Context, pods: Iterable[PodFacts]) -> bool:
+async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
     """True when one of these nodes has heard of a document that waits for signatures."""
     for pod in pods:
         try:
@@ -221,7 +221,7 @@ def _checked(item: Equivocation, directory: Directory, name: str) -> Equivocatio
     return item
 
 
-async def _status(context: Context, pod: PodFacts) -> NodeStatus | None:
+async def _status(context: Context, pod: PodState) -> NodeStatus | None:
     """Returns what a pod says; a node of an older release signs nothing, one that has signed before always does."""
     try:
         document, signer = await context.nodes(pod.address).signed_status()

@@ -24,7 +24,7 @@ from agentworld_core.ordering.lease import LeaseWrite, lease_spec, record_of
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import sign
 from agentworld_operator.errors import Conflict
-from agentworld_operator.plan.alert_status import known_record
+from agentworld_operator.plan.alert_status import latest_replay
 from agentworld_operator.reconcile.events import tell
 from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects
@@ -121,7 +121,7 @@ async def _write(here: Pass, lease: Object, holder: str | None, term: int) -> Ob
 
 def _record(here: Pass, node: NodePlan, state: AlertsState) -> RedeliveryRecord:
     rows = {row.get("targetNode"): row for row in here.status.get("replay") or []}
-    return known_record(rows.get(node.name, {}), state, now_ms=here.now_ms)
+    return latest_replay(rows.get(node.name, {}), state, now_ms=here.now_ms)
 
 
 def _due_ms(here: Pass, node: NodePlan, state: AlertsState) -> int | None:

@@ -107,7 +107,7 @@ async def _begin(here: Pass, found: RestoreHandoff) -> Succession:
     if found.past is not None:
         genesis["metadata"]["annotations"][RESTORED_FROM] = json.dumps(as_manifest(found.past))
     if found.renewal is not None:
-        await applier.create(files.renewal_config_map(world.metadata, found.renewal, after=found.height))
+        await applier.create(files.rekey_config_map(world.metadata, found.renewal, after=found.height))
     if await applier.create(genesis) is None:
         return Succession(obstacle=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
     log.info("World %s/%s is restored at block %d", world.metadata.namespace, world.name, found.height)
@@ -159,7 +159,7 @@ async def _make_keys(here: Pass, found: RestoreHandoff) -> list[str]:
         if (identity := found.kept.identities.get(node.node_id)) is not None:
             await applier.create(files.identity_secret(world.metadata, node.name, identity))
         if (held := found.kept.keys.get(node.key)) is not None:
-            folder = files.key_folder_secret(world.metadata, node.name, held.signers, signing[node.key])
+            folder = files.key_dir_secret(world.metadata, node.name, held.signers, signing[node.key])
             await applier.create(folder)
     statements = {f"revocation-{item.key_id}.cbor": encode(item) for item in found.revocations.statements}
     governance = {name: signing[name] for name in here.topology.governance_keys if name in signing}

@@ -12,7 +12,14 @@ from agentworld_core.planning.rollout import RollNode, RollStep, hold_of, next_s
 from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan.canary import COMPONENT as CANARY
 from agentworld_operator.plan.facts import WorldFacts
-from agentworld_operator.plan.pod_state import IN_PLACE, claim_of, is_rolling, is_seen, pod_facts, replaces_in_place
+from agentworld_operator.plan.pod_state import (
+    IN_PLACE_STRATEGY,
+    claim_of,
+    is_rolling,
+    is_status_current,
+    read_pod_state,
+    replaces_in_place,
+)
 from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of, template_hash
 from agentworld_operator.reconcile.canary import canary_trouble, remove_canaries, try_canary
 from agentworld_operator.reconcile.scope import Pass
@@ -48,7 +55,7 @@ def next_deployment(here: Pass, kind: str) -> tuple[Object, str]:
     desired = follower_deployment(here.topology, kind, here.context.settings.image)
     live = here.applier.our("Deployment", name_of(desired))
     if live is not None and replaces_in_place(live):
-        desired["spec"]["strategy"] = IN_PLACE
+        desired["spec"]["strategy"] = IN_PLACE_STRATEGY
     noted = annotation(live, TEMPLATE_HASH) if live else ""
     if live is None or noted == annotation(desired, TEMPLATE_HASH) or not live["spec"].get("replicas"):
         return desired, ""
@@ -182,7 +189,7 @@ def _does_default_image_fail(here: Pass, facts: WorldFacts) -> bool:
         is_failed_canary = (
             label(live, COMPONENT_LABEL) == CANARY and (live.get("status") or {}).get("phase") == "Failed"
         )
-        does_not_start = pod_facts(name, live).reason in (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
+        does_not_start = read_pod_state(name, live).reason in (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
         fails = name in failing or is_failed_canary or does_not_start
         images = [container.get("image") for container in live["spec"]["containers"]]
         if fails and not is_deleting(live) and here.context.settings.image.reference in images:
@@ -206,7 +213,7 @@ def _rolling(here: Pass, facts: WorldFacts, *, coming: Sequence[str]) -> str:
         live, troubles = here.applier.our("Deployment", name), [pod.reason for pod in pods.values() if pod.reason]
         if live is None or reasons.UNSCHEDULABLE in troubles:
             continue
-        if name in coming or is_rolling(live) or (facts.outdated and not is_seen(live)):
+        if name in coming or is_rolling(live) or (facts.outdated and not is_status_current(live)):
             rolling.append(f"{name} ({troubles[0]}, see Degraded)" if troubles else name)
     return f"being replaced: {listing(rolling)}" if rolling else ""
 

@@ -92,7 +92,7 @@ class Pass:
     @property
     def renewal(self) -> Renewal:
         """The directory of new validators, for the nodes of a world whose old ones have lost their keys."""
-        found = files.read_renewal(self.applier.our("ConfigMap", objects.rekey_config(self.world.name)))
+        found = files.read_rekey(self.applier.our("ConfigMap", objects.rekey_config(self.world.name)))
         return Renewal.of(found[0], cast("Directory", found[1].document)) if found else Renewal()
 
 

@@ -11,7 +11,7 @@ from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared
 from agentworld_operator.plan import services
 from agentworld_operator.plan.files import GENESIS_FILE
-from agentworld_operator.plan.pod_state import pod_facts
+from agentworld_operator.plan.pod_state import read_pod_state
 from agentworld_operator.plan.pods import genesis_pod
 from agentworld_operator.reconcile.scope import Pass
 from agentworld_operator.resources import objects
@@ -42,7 +42,7 @@ async def find_genesis(here: Pass) -> Genesis | str:
     await here.home.save_unsigned(here.home.unsigned())
     place = f"{world.name} -n {world.metadata.namespace}"
     hand_in = f"hand its file in: kubectl agentworld sign {place} --filename {GENESIS_FILE}"
-    if lacking := services.without_address(here.topology):
+    if lacking := services.services_without_address(here.topology):
         says = f"the card waits until a load balancer gives an address to Service {', '.join(lacking)}"
         found: Genesis | str = f"{says}; where there is none, set spec.join.addresses and spec.join.service.type"
     elif not join.genesis_hash:
@@ -80,7 +80,7 @@ async def _from_peers(here: Pass) -> Genesis | str:
     for policy in services.genesis_policies(here.topology, settings.own_namespace):
         await applier.ensure(policy)
     live = await applier.create(desired)
-    pod = pod_facts(name, live, template="spec.gateway.template of the World")
+    pod = read_pod_state(name, live, template="spec.gateway.template of the World")
     says = f"pod {name} fetches the genesis from spec.join.peers"
     if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
         await applier.remove(live)

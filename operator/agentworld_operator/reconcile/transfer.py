@@ -20,7 +20,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import check_threshold, find_member
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_operator.plan.facts import WorldFacts, writer_of
+from agentworld_operator.plan.facts import WorldFacts, holder_of
 from agentworld_operator.reconcile.events import NORMAL, WARNING, tell
 from agentworld_operator.reconcile.scope import Pass
 
@@ -80,7 +80,7 @@ async def _hand_over(here: Pass, facts: WorldFacts, wanted: str) -> Transfer:
         return Transfer(waits=f"the writer lease is to go to {target}: no node answers")
     if find_member(directory, target) is None:
         raise _Refused(f"{target} is not among the validators that vote")
-    holder, term = writer_of(here.lease)
+    holder, term = holder_of(here.lease)
     if holder == target:
         return Transfer(done=f"{target} writes, in term {term}")
     if find_member(directory, holder) is None:

@@ -16,7 +16,7 @@ from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_core.planning.topology import NodePlan, peers_elsewhere
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.facts import WorldFacts, implied_manifest
-from agentworld_operator.plan.pod_state import claim_of, peer_port, pod_facts
+from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.sinks import Sinks
 from agentworld_operator.reconcile.backend import folder_revision
@@ -137,7 +137,7 @@ async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
         desired.append(sinks.secret)
     elif former is not None:
         await applier.remove(former)
-    ready = [name for name, pod in applier.ours("Pod").items() if pod_facts(name, pod).ready]
+    ready = [name for name, pod in applier.ours("Pod").items() if read_pod_state(name, pod).ready]
     budget = services.disruption_budget(topology, membership.in_force, ready, present=facts.present)
     desired += [budget] if budget else []
     for node in here.validators.values():
@@ -229,7 +229,7 @@ async def _ensure_pod(here: Pass, node: NodePlan, *, claim: str, shared: str) ->
             return False
         if not folder:
             # Its key is lost. It starts without one, so that it can say which keys nodes trust.
-            await applier.create(files.key_folder_secret(here.world.metadata, node.name, {}, ""))
+            await applier.create(files.key_dir_secret(here.world.metadata, node.name, {}, ""))
         desired = validator_pod(topology, node, image, claim=claim)
         desired["metadata"]["annotations"] |= revision
         await applier.create(desired)
@@ -271,7 +271,7 @@ def _should_run(facts: WorldFacts, node: NodePlan) -> bool:
 
 def _has_no_future(pod: Object, *, outdated: bool, now_ms: int) -> bool:
     """True when a pod has ended, or does not start and would be made another way by now."""
-    facts = pod_facts(name_of(pod), pod)
+    facts = read_pod_state(name_of(pod), pod)
     is_starting = not facts.reason and 0 <= now_ms - facts.since_ms < START_MS
     never_runs = not facts.has_run and not is_starting
     return facts.finished or (outdated and (never_runs or facts.reason == reasons.NODE_CRASHING))

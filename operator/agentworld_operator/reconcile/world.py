@@ -22,10 +22,22 @@ from agentworld_core.hashing import content_id
 from agentworld_core.membership.directory import find_member
 from agentworld_core.planning.membership import why_it_stalls
 from agentworld_core.planning.topology import IMPLIED_LABEL, plan_world
-from agentworld_operator.plan.facts import WorldFacts, head_height, writer_of
-from agentworld_operator.plan.pod_state import FULL_QUOTA, RESTART_MS, PodFacts, is_restarting, pod_facts, refusal_of
-from agentworld_operator.plan.services import peer_address, pending_load_balancers, with_addresses, without_address
-from agentworld_operator.plan.sinks import Reference, plan_sinks, references
+from agentworld_operator.plan.facts import WorldFacts, head_height, holder_of
+from agentworld_operator.plan.pod_state import (
+    FULL_QUOTA,
+    RESTART_GRACE_MS,
+    PodState,
+    is_restarting,
+    read_pod_state,
+    replica_failure_of,
+)
+from agentworld_operator.plan.services import (
+    peer_address,
+    pending_load_balancers,
+    services_without_address,
+    with_addresses,
+)
+from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
 from agentworld_operator.plan.volumes import with_ways_out
 from agentworld_operator.reconcile import read
 from agentworld_operator.reconcile.adoption import Succession, succeed
@@ -67,7 +79,7 @@ class Outcome:
 
     exists: bool = True
     again_seconds: float | None = None
-    pods: tuple[PodFacts, ...] = ()
+    pods: tuple[PodState, ...] = ()
     fingerprint: read.Fingerprint = dataclasses.field(default_factory=read.Fingerprint)
     startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """The progress of the nodes that were loading their data directories, by pod name."""
@@ -137,7 +149,7 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
     # 1. Keys and identities come first: everything else names them.
     overruled = await ensure_implied(here) if acting else []
     wrong_keys = await _make_first_keys(here, acting=acting)
-    named = await read.read_named(context.kube, references(world, here.restored))
+    named = await read.read_named(context.kube, referenced_objects(world, here.restored))
     sinks = plan_sinks(world, named, here.restored)
     # 2. The genesis, and the nodes that run with it. A validator leaves the list of members before its pod goes.
     founding = await ensure_genesis(here, acting=acting)
@@ -190,7 +202,7 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
 
 def _card(here: Pass) -> str:
     """Returns the card of a party, empty while a key, an identity or an address is to come."""
-    if not here.topology.party or without_address(here.topology):
+    if not here.topology.party or services_without_address(here.topology):
         return ""
     card = build_card(here.home, here.topology, here.home.identities)
     return "" if card is None else card.text()
@@ -321,11 +333,11 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
     leases, live = applier.ours("Lease"), applier.ours("Pod")
     made_from = {name: _template(here, name) for name in here.validators}
     pods = {
-        name: pod_facts(name, live.get(name), template=template, place=place_of(here, live.get(name)))
+        name: read_pod_state(name, live.get(name), template=template, place=place_of(here, live.get(name)))
         for name, template in made_from.items()
     }
     gateways, observers = (
-        {name_of(pod): pod_facts(name_of(pod), pod, template=template) for pod in applier.pods_of(kind)}
+        {name_of(pod): read_pod_state(name_of(pod), pod, template=template) for pod in applier.pods_of(kind)}
         for kind, template in _FOLLOWER_TEMPLATES.items()
     )
     # A node hears of the deletion of its pod before our list of pods may show it.
@@ -337,7 +349,7 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
         # The validators of a party hold no Lease, and each compares for itself.
         comparer=here.topology.members[0].node_id
         if here.topology.party and here.topology.members
-        else writer_of(leases.get(objects.reconcile_lease(world.name)))[0],
+        else holder_of(leases.get(objects.reconcile_lease(world.name)))[0],
         restarting=[
             pod.name for pod in pods.values() if pod.name in stopping or is_restarting(pod, now_ms=here.now_ms)
         ],
@@ -353,7 +365,7 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
         refused=_refused(here),
         lease=here.lease,
         redelivery_holders={
-            node.name: writer_of(leases.get(objects.redelivery_lease(world.name, node.name)))[0]
+            node.name: holder_of(leases.get(objects.redelivery_lease(world.name, node.name)))[0]
             for node in here.topology.nodes
         },
     )
@@ -373,7 +385,7 @@ def _refused(here: Pass) -> tuple[str, ...]:
         name = objects.follower_name(here.world.name, kind)
         made[f"Deployment {name}"] = template
         live = here.applier.live("Deployment", name)
-        if refusal := refusal_of(live):
+        if refusal := replica_failure_of(live):
             has_pods = live is not None and live["status"].get("replicas", 0) > 0
             room = "; a change needs room for one pod more than the World has"
             says.append(f"Deployment {name}: {refusal}{room if has_pods and FULL_QUOTA in refusal else ''}")
@@ -396,6 +408,6 @@ def _again(here: Pass, facts: WorldFacts) -> float | None:
     known = [*facts.membership.due_ms, facts.membership.refused_until_ms, *here.due_ms]
     known += [facts.roll.until_ms] if facts.roll and facts.roll.until_ms else []
     # Nothing tells of a pod that does not come back.
-    known += [facts.pods[name].since_ms + RESTART_MS for name in facts.restarting]
+    known += [facts.pods[name].since_ms + RESTART_GRACE_MS for name in facts.restarting]
     waits = [until for until in known if until > facts.now_ms]
     return max((min(waits) - facts.now_ms) / 1000, SOON_SECONDS) if waits else None

@@ -15,7 +15,7 @@ from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.facts import implied_manifest
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod, volume_claim
-from agentworld_operator.plan.sinks import plan_sinks, references
+from agentworld_operator.plan.sinks import plan_sinks, referenced_objects
 from agentworld_operator.reconcile.apply import covers
 from agentworld_operator.resources.objects import REACHED_HEIGHT, Object, annotation
 from tests.effort import few_of
@@ -45,7 +45,7 @@ IMAGE = Image(reference="node:1")
 
 def objects_of(plan: Topology, *, reached: int = 0) -> list[Object]:
     """Returns everything that the operator would make of a World."""
-    sinks = plan_sinks(plan.world, dict.fromkeys(references(plan.world)))
+    sinks = plan_sinks(plan.world, dict.fromkeys(referenced_objects(plan.world)))
     made = [
         files.node_config_map(plan, {}, {}, reached=reached),
         services.peers_service(plan),

@@ -15,7 +15,7 @@ from agentworld_core.planning.topology import Topology, plan_world
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan import files, services
 from agentworld_operator.plan.canary import canary_pod
-from agentworld_operator.plan.pod_state import is_restarting, pod_facts
+from agentworld_operator.plan.pod_state import is_restarting, read_pod_state
 from agentworld_operator.plan.pods import (
     Image,
     follower_deployment,
@@ -82,7 +82,7 @@ def everything() -> list[dict[str, Any]]:
         files.documents_config_map(plan.world.metadata, "aurora-membership", {"directory.cbor": b"d"}),
         files.identity_secret(plan.world.metadata, "aurora-0", SIGNER),
         files.key_secret(plan.world.metadata, "aurora-0", 1, SIGNER),
-        files.key_folder_secret(plan.world.metadata, "aurora-0", {1: SIGNER}, SIGNER.key_id),
+        files.key_dir_secret(plan.world.metadata, "aurora-0", {1: SIGNER}, SIGNER.key_id),
     ]
 
 
@@ -495,7 +495,7 @@ def test_a_pod_restarts_until_it_is_ready_for_the_first_time() -> None:
     def restarts(status: str, since: str, *containers: dict[str, Any]) -> bool:
         condition = {"type": "Ready", "status": status, "lastTransitionTime": since}
         pod = {"metadata": meta, "status": {"conditions": [condition], "containerStatuses": list(containers)}}
-        return is_restarting(pod_facts("aurora-0", pod), now_ms=(parse_time(made) or 0) + 60_000)
+        return is_restarting(read_pod_state("aurora-0", pod), now_ms=(parse_time(made) or 0) + 60_000)
 
     running = {"state": {"running": {"startedAt": begun}}}
     assert restarts("False", made)

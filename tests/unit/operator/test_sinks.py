@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.manifests.resources import World
-from agentworld_operator.plan.sinks import HIDDEN, plan_sinks, references
+from agentworld_operator.plan.sinks import UNREADABLE, plan_sinks, referenced_objects
 from agentworld_operator.reconcile.world import has_news
 from agentworld_operator.resources.objects import data_of
 from tests.unit.core.manifests.samples import world
@@ -45,13 +45,13 @@ def service(port: int, target: int | str, **spec: object) -> dict[str, Any]:
     ],
 )
 def test_without_a_service_of_that_name_only_address_and_port_count(url: str, rules: list[object]) -> None:
-    assert list(plan_sinks(to(url), dict.fromkeys(references(to(url)))).egress) == rules
+    assert list(plan_sinks(to(url), dict.fromkeys(referenced_objects(to(url)))).egress) == rules
 
 
 @pytest.mark.parametrize("host", ["am.monitoring", "am.monitoring.svc", "am-0.am.monitoring.svc.cluster.local"])
 def test_a_service_is_reached_at_its_pods_and_their_port(host: str) -> None:
     manifest = to(f"http://{host}:80")
-    assert references(manifest) == [("Service", "monitoring", "am")]
+    assert referenced_objects(manifest) == [("Service", "monitoring", "am")]
 
     def rules(live: dict[str, Any]) -> list[dict[str, Any]]:
         return list(plan_sinks(manifest, {("Service", "monitoring", "am"): live}).egress)
@@ -60,7 +60,7 @@ def test_a_service_is_reached_at_its_pods_and_their_port(host: str) -> None:
     assert rules(service(80, "web")) == [{"to": [MONITORING | PODS], "ports": tcp("web")}]
     assert rules(service(80, 9093, clusterIP="None")) == [{"to": [MONITORING | PODS], "ports": tcp(80)}]
     assert rules(service(80, 9093, selector=None)) == [{"ports": tcp(80)}], "its pods are not known"
-    assert rules(HIDDEN) == [{"to": [MONITORING]}], "its ports are not known"
+    assert rules(UNREADABLE) == [{"to": [MONITORING]}], "its ports are not known"
 
 
 @pytest.mark.slow
@@ -109,7 +109,7 @@ async def test_validators_may_make_events_only_while_that_is_a_sink() -> None:
 async def test_validators_get_the_key_of_the_object_store_and_reach_it() -> None:
     store = {"bucket": "worlds", "endpoint": "http://minio.storage:9000", "secretRef": {"name": "s3"}}
     manifest = world(storage={"objectStore": store})
-    assert references(manifest) == [("Secret", "default", "s3"), ("Service", "storage", "minio")]
+    assert referenced_objects(manifest) == [("Secret", "default", "s3"), ("Service", "storage", "minio")]
     harness = await running(4)
     harness.kube.put(secret("s3", accessKeyId=b"id", secretAccessKey=b"key"))
     harness.apply("World", "aurora", storage={"objectStore": store})

@@ -13,7 +13,7 @@ from agentworld_control import conditions
 from agentworld_control.conditions import Condition
 from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
-from agentworld_operator.plan.pod_state import pod_facts, stranded_since_ms
+from agentworld_operator.plan.pod_state import read_pod_state, stranded_since_ms
 from agentworld_operator.reconcile.read import fingerprint, own_answers
 from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
 
@@ -89,25 +89,25 @@ def pod(**status: Any) -> dict[str, Any]:
 @pytest.mark.parametrize("reason", ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"])
 def test_a_failed_pull_is_one_condition_whatever_the_kubelet_says_today(reason: str) -> None:
     waiting = [{"image": "i:1", "state": {"waiting": {"reason": reason, "message": "back-off 20s"}}}]
-    one = pod_facts("p", pod(containerStatuses=waiting))
+    one = read_pod_state("p", pod(containerStatuses=waiting))
     waiting[0]["state"] = {"waiting": {"reason": "ErrImagePull", "message": "no such host"}}
-    other = pod_facts("p", pod(containerStatuses=waiting))
+    other = read_pod_state("p", pod(containerStatuses=waiting))
     assert one == other
     assert one.reason == "ImagePullFailed"
     assert "i:1" in one.message
     gone = pod(containerStatuses=waiting)
     gone["metadata"]["deletionTimestamp"] = "now"
-    assert pod_facts("p", gone).reason == ""
+    assert read_pod_state("p", gone).reason == ""
 
 
 def test_a_crashing_and_an_unschedulable_pod_say_what_to_do() -> None:
     crash = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 3}}}
-    facts = pod_facts("p", pod(containerStatuses=[crash]))
+    facts = read_pod_state("p", pod(containerStatuses=[crash]))
     assert facts.reason == "NodeCrashing"
     assert "exit code 3" in facts.message
     assert "kubectl logs p --previous" in facts.message
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
-    facts = pod_facts("p", pod(conditions=[condition]))
+    facts = read_pod_state("p", pod(conditions=[condition]))
     assert (facts.reason, "0/1 nodes" in facts.message) == ("Unschedulable", True)
 
 
@@ -116,7 +116,7 @@ def test_a_crash_says_the_error_with_which_the_node_ended_and_nothing_of_its_log
     for message, says in ((logged + error, f"(exit code 1): {error.strip()}. See"), (logged, "(exit code 1). See")):
         ended = {"terminated": {"exitCode": 1, "message": message}}
         crash = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended}
-        assert says in pod_facts("p", pod(containerStatuses=[crash])).message
+        assert says in read_pod_state("p", pod(containerStatuses=[crash])).message
 
 
 KILLED = {"reason": "OOMKilled", "exitCode": 137}
@@ -134,7 +134,7 @@ def test_a_pod_with_too_little_memory_says_so_with_the_same_words_at_every_try(e
     states = [*waiting, {"running": {"startedAt": "2026-01-01T00:00:29Z"}}, {"terminated": ended}]
     pods = [pod(containerStatuses=[{**last, "state": state}]) for state in states]
     says = "pod p does not stay up: it needs more memory than resources.limits.memory allows. Raise that in T"
-    assert {pod_facts("p", item, template="T").message for item in pods} == {says}
+    assert {read_pod_state("p", item, template="T").message for item in pods} == {says}
 
 
 def test_a_pod_that_has_started_or_begins_after_a_long_life_does_not_crash() -> None:
@@ -145,7 +145,7 @@ def test_a_pod_that_has_started_or_begins_after_a_long_life_does_not_crash() -> 
         {**now, "started": False, "lastState": {"terminated": {**short, "finishedAt": "2026-01-02T00:00:00Z"}}},
         {"restartCount": 7, "state": {"terminated": {"exitCode": 0}}, "lastState": {"terminated": short}},
     ):
-        assert pod_facts("p", pod(initContainerStatuses=[item])).reason == ""
+        assert read_pod_state("p", pod(initContainerStatuses=[item])).reason == ""
 
 
 def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine() -> None:
@@ -154,14 +154,14 @@ def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": says}
     held = pod(conditions=[{**condition, "lastTransitionTime": "2026-01-01T00:00:00Z"}])
     held["spec"] = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "aurora-3-1a2b"}}]}
-    facts = pod_facts("p", held, place="node1")
+    facts = read_pod_state("p", held, place="node1")
     assert (facts.reason, facts.volume) == ("Unschedulable", "aurora-3-1a2b")
     assert "`kubectl uncordon node1`), or allow it in its template" in facts.message
     held["status"]["conditions"][0]["message"] = 'persistentvolumeclaim "x" bound to non-existent persistentvolume "v"'
-    assert pod_facts("p", held).volume == "aurora-3-1a2b"
+    assert read_pod_state("p", held).volume == "aurora-3-1a2b"
     for others in ("1 Insufficient cpu.", "1 node(s) didn't match Pod's node affinity/selector."):
         held["status"]["conditions"][0]["message"] = f"0/1 nodes are available: {others}"
-        assert pod_facts("p", held).volume == ""
+        assert read_pod_state("p", held).volume == ""
 
 
 def test_a_pod_that_asks_for_too_much_has_not_lost_its_machine() -> None:
@@ -177,26 +177,26 @@ def test_a_pod_that_asks_for_too_much_has_not_lost_its_machine() -> None:
 
 def test_a_pod_knows_its_place_and_whether_it_has_answered_before() -> None:
     started = {"spec": {"nodeName": "node2"}, **pod(containerStatuses=[{"name": "node", "started": True}])}
-    assert (pod_facts("p", started).place, pod_facts("p", started).started) == ("node2", True)
-    assert not pod_facts("p", pod(containerStatuses=[{"name": "node", "started": False}])).started
-    assert not pod_facts("p", pod()).started
+    assert (read_pod_state("p", started).place, read_pod_state("p", started).started) == ("node2", True)
+    assert not read_pod_state("p", pod(containerStatuses=[{"name": "node", "started": False}])).started
+    assert not read_pod_state("p", pod()).started
 
 
 def test_a_pod_that_goes_has_no_address() -> None:
     running = pod(podIP="10.0.0.1", conditions=[{"type": "Ready", "status": "True"}])
-    assert pod_facts("p", running).address == "10.0.0.1:8080"
-    assert pod_facts("p", pod(podIP="fd00::1")).address == "[fd00::1]:8080"
+    assert read_pod_state("p", running).address == "10.0.0.1:8080"
+    assert read_pod_state("p", pod(podIP="fd00::1")).address == "[fd00::1]:8080"
     running["metadata"]["deletionTimestamp"] = "now"
-    facts = pod_facts("p", running)
+    facts = read_pod_state("p", running)
     assert (facts.address, facts.ready, facts.exists) == ("", False, False)
-    assert not pod_facts("p", None).exists
+    assert not read_pod_state("p", None).exists
 
 
 def test_a_pod_is_settled_once_it_was_ready_since_its_start() -> None:
     def settled(ready: str, changed: int) -> bool:
         condition = {"type": "Ready", "status": ready, "lastTransitionTime": f"2026-01-01T00:00:0{changed}Z"}
         running = {"name": "node", "state": {"running": {"startedAt": "2026-01-01T00:00:05Z"}}}
-        return pod_facts("p", pod(conditions=[condition], containerStatuses=[running])).settled
+        return read_pod_state("p", pod(conditions=[condition], containerStatuses=[running])).settled
 
     assert not settled("False", 3), "it has just been started"
     assert settled("True", 7)
@@ -205,7 +205,7 @@ def test_a_pod_is_settled_once_it_was_ready_since_its_start() -> None:
 
 def test_advice_about_a_pod_names_the_template_that_it_has() -> None:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
-    facts = pod_facts("p", pod(conditions=[condition]), template="spec.gateway.template of the World")
+    facts = read_pod_state("p", pod(conditions=[condition]), template="spec.gateway.template of the World")
     assert "in spec.gateway.template of the World" in facts.message
 
 
