@@ -24,9 +24,9 @@ from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.leadership import LEASE, Leadership
 from agentworld_operator.queue import WorkQueue
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.events import WARNING, EventRecord, post
+from agentworld_operator.reconcile.events import WARNING, EventRecord, post_event
 from agentworld_operator.reconcile.report import report_failure
-from agentworld_operator.reconcile.world import Outcome, has_news, reconcile_world
+from agentworld_operator.reconcile.world import Outcome, needs_reconcile, reconcile_world
 from agentworld_operator.resources.objects import Object, digest_of, label, uid_of
 
 log = logging.getLogger(__name__)
@@ -154,7 +154,7 @@ class Controller:
 
     async def _warn_worlds(self, namespace: str, reason: str, message: str) -> None:
         for world in await self._context.kube.find("World", namespace):
-            await post(self._context, world, EventRecord(reason, message, type=WARNING))
+            await post_event(self._context, world, EventRecord(reason, message, type=WARNING))
 
     def failure(self) -> str | None:
         """Returns why only a restart helps, None while all is well."""
@@ -285,7 +285,7 @@ class Controller:
             self._forget(key)
             self.leadership.join(key.namespace)
             return None
-        context = self._contexts.setdefault(key, self._context.of_one_world())
+        context = self._contexts.setdefault(key, self._context.with_empty_caches())
         try:
             with fenced(functools.partial(self.leadership.check, key.namespace, term)):
                 outcome = await self._reconcile_or_report(context, key)
@@ -297,7 +297,7 @@ class Controller:
         else:
             self._forget(key)
             self._heard_of.discard(key)
-        return outcome.again_seconds
+        return outcome.requeue_seconds
 
     async def _reconcile_or_report(self, context: Context, key: WorldKey) -> Outcome:
         """Reconcile a World. If that keeps failing, say so in its status, which would otherwise still show Ready."""
@@ -344,7 +344,7 @@ class Controller:
             return
         self._polling.add(key)
         try:
-            if await has_news(context, last.outcome, blocks=blocks) and self._passes.get(key) is last:
+            if await needs_reconcile(context, last.outcome, blocks=blocks) and self._passes.get(key) is last:
                 self.queue.add(key)
         except Exception as error:
             log.warning("%s: polling failed: %s", key, error, exc_info=not isinstance(error, AgentWorldError))

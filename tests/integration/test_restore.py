@@ -23,7 +23,7 @@ from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.planning.topology import plan_world
 from agentworld_node.supervisor.processes import free_port
 from agentworld_node.supervisor.status import WorldState
-from agentworld_operator.reconcile.bucket import read_copy
+from agentworld_operator.reconcile.bucket import read_restore_point
 from agentworld_operator.resources.objects import data_of
 from tests.integration.buckets import KEY, KEY_ID, SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, resource, run_cli, until, verify, world
@@ -125,7 +125,7 @@ async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], re
     restore = {"identityRef": {"name": "mine"}, "from": store, "height": 4}
     storage = {"objectStore": {**store, "prefix": "other"}}
     wanted = parse_manifest({**manifest, "spec": {**manifest["spec"], "storage": storage, "restore": restore}})
-    found = await read_copy(kube, plan_world(wanted, [], []), now_ms=unix_ms())
+    found = await read_restore_point(kube, plan_world(wanted, [], []), now_ms=unix_ms())
     assert (content_id(encode(found.genesis)), found.height) == (report["genesis_hash"], 4)
     assert as_manifest(found.past) == {"from": store, "height": 4}
 

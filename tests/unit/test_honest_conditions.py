@@ -14,7 +14,7 @@ from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.world.state import RULES
 from agentworld_node.supervisor.supervisor import Supervisor
-from agentworld_operator.reconcile.world import has_news
+from agentworld_operator.reconcile.world import needs_reconcile
 from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, world
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import with_card
@@ -117,7 +117,7 @@ async def test_a_wrong_clock_is_reported_once() -> None:
 
     outcome = await harness.once()
     edit_statuses(harness, measure)
-    assert await has_news(harness.context, outcome, blocks=False)
+    assert await needs_reconcile(harness.context, outcome, blocks=False)
     await harness.once()
     assert condition(harness, "Degraded") == ("True", "ClocksDiffer")
     expected = "the clock of aurora-2 is 10 minutes ahead of aurora-0, aurora-1, aurora-3; synchronize the clocks (NTP)"
@@ -169,7 +169,7 @@ async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
     harness.now_ms += 60_000  # a rotation goes on without the confirmation of a suspended validator
     await harness.settle()
     assert condition(harness, "Degraded") == HEALTHY
-    assert harness.outcome.again_seconds is not None, "nothing else wakes the operator at the deadline"
+    assert harness.outcome.requeue_seconds is not None, "nothing else wakes the operator at the deadline"
     harness.restart()
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()

@@ -25,7 +25,7 @@ from agentworld_core.planning.topology import VALIDATOR_LABEL
 from agentworld_operator.plan.files import DIRECTORY_FILE, read_genesis
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import key_id_in
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects as names
 from agentworld_operator.resources.objects import (
     WORLD_UID,
@@ -45,12 +45,12 @@ log = logging.getLogger(__name__)
 
 ADOPT = "agentworld.dev/adopt"
 
-ARRIVING_MS = 10_000
+RESTORE_GRACE_MS = 10_000
 """What was restored so short a time ago is hardly all; a key that is still to come would be replaced by a new one."""
 
-_FREE = "without their ownerReferences, for which Kubernetes would delete them again"
+_WITHOUT_OWNERS = "without their ownerReferences, for which Kubernetes would delete them again"
 
-_NOUNS = {
+_KIND_DESCRIPTIONS = {
     "Secret": "Secrets with its keys",
     "PersistentVolumeClaim": "volumes",
     "ConfigMap": "ConfigMaps with its genesis and what governance has signed",
@@ -58,7 +58,7 @@ _NOUNS = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class Succession:
+class AdoptionResult:
     """What came of it: ``adopted`` says what was taken up, ``obstacle`` (reason, message) why the World waits.
 
     ``ignored`` says what is not taken up, while the World runs on.
@@ -69,39 +69,39 @@ class Succession:
     obstacle: tuple[str, str] | None = None
 
 
-async def succeed(here: Pass) -> Succession:
+async def adopt_orphaned_objects(here: WorldScope) -> AdoptionResult:
     """Takes up what the World asks for; one that has not begun waits for a decision while anything is left.
 
     Once the World has, or must have had, a genesis, what else lies there is no matter of its.
     """
-    world, begun, left = here.world, here.has_begun, _left_behind(here.applier)
+    world, begun, left = here.world, here.has_begun, _find_orphaned_objects(here.applier)
     wanted = world.metadata.annotations.get(ADOPT, "").strip()
     # What is deleted, or will be because its owner was.
     lying = [obj for objects in left.values() for obj in objects]
     going = [f"{obj['kind']} {name_of(obj)}" for obj in lying if is_deleting(obj) or owner_of(obj)]
     if going and not begun:
         says = f"what was made for a former World {world.name} is still being deleted: {listing(going)}"
-        return Succession(obstacle=(reasons.STARTING, says))
+        return AdoptionResult(obstacle=(reasons.STARTING, says))
     if wanted in left:
-        problem = "" if begun else _why_not(left[wanted], world)
+        problem = "" if begun else _explain_blocker(left[wanted], world)
         if problem:
-            return Succession(obstacle=(reasons.FORMER_WORLD, problem))
+            return AdoptionResult(obstacle=(reasons.FORMER_WORLD, problem))
         newest = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in left[wanted])
-        if not begun and 0 <= here.now_ms - newest < ARRIVING_MS:
-            return Succession(obstacle=(reasons.STARTING, "what the former World has left is still being restored"))
-        return Succession(adopted=await _adopt(here, left[wanted]))
+        if not begun and 0 <= here.now_ms - newest < RESTORE_GRACE_MS:
+            return AdoptionResult(obstacle=(reasons.STARTING, "what the former World has left is still being restored"))
+        return AdoptionResult(adopted=await _adopt(here, left[wanted]))
     if begun or not (left or wanted):
-        return Succession()
+        return AdoptionResult()
     if left:
-        return Succession(obstacle=(reasons.FORMER_WORLD, _advice(left, world)))
+        return AdoptionResult(obstacle=(reasons.FORMER_WORLD, _describe_options(left, world)))
     says = (
         f"nothing of the World with uid {wanted}, which the annotation {ADOPT} names, is here. Restore its Secrets,"
         " ConfigMaps and volumes from a backup, or remove the annotation to begin a new world"
     )
-    return Succession(obstacle=(reasons.FORMER_WORLD, says))
+    return AdoptionResult(obstacle=(reasons.FORMER_WORLD, says))
 
 
-def _left_behind(applier: Applier) -> dict[str, list[Object]]:
+def _find_orphaned_objects(applier: Applier) -> dict[str, list[Object]]:
     """Returns what was made for former Worlds of this name, by their uids."""
     left: dict[str, list[Object]] = {}
     for kind, objects in applier.children.items():
@@ -112,20 +112,20 @@ def _left_behind(applier: Applier) -> dict[str, list[Object]]:
     return left
 
 
-def _config_map(objects: Iterable[Object], name: str) -> Object | None:
+def _find_config_map(objects: Iterable[Object], name: str) -> Object | None:
     return next((obj for obj in objects if obj["kind"] == "ConfigMap" and name_of(obj) == name), None)
 
 
-def _why_not(objects: list[Object], world: World) -> str:
+def _explain_blocker(objects: list[Object], world: World) -> str:
     """Returns what is missing or does not fit, empty when the World can go on with the objects."""
     name = names.genesis_config(world.name)
-    stored = _config_map(objects, name)
+    stored = _find_config_map(objects, name)
     if world.spec.join is not None:
         return ""  # Genesis and blocks come from the other parties, and they are the quorum.
     if stored is None:
         return (
             f"the world cannot go on yet: of what the annotation {ADOPT} names, ConfigMap {name} is not here. Restore"
-            f" it from a backup, with all Secrets, {_FREE}"
+            f" it from a backup, with all Secrets, {_WITHOUT_OWNERS}"
         )
     try:
         genesis = read_genesis(stored)
@@ -143,10 +143,10 @@ def _why_not(objects: list[Object], world: World) -> str:
             "none of the volumes of the former World is here, and without them it would begin again at height 0."
             " Restore them from a backup, with their labels and annotations"
         )
-    return _without_keys(objects, genesis, world)
+    return _explain_missing_keys(objects, genesis, world)
 
 
-def _without_keys(objects: list[Object], genesis: Genesis, world: World) -> str:
+def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World) -> str:
     """Returns whose keys are missing while those that are here are no quorum: new ones could never be brought in."""
     if any(obj["kind"] == "Pod" for obj in objects):
         return ""  # A running node has its keys, also when their Secrets are lost.
@@ -157,13 +157,13 @@ def _without_keys(objects: list[Object], genesis: Genesis, world: World) -> str:
         return ""
     return (
         f"the world cannot go on yet: the Secrets with the keys of {listing(missing)} are not here, and without them no"
-        f" block can be decided. Restore them from a backup, {_FREE}; nothing is made in their place"
+        f" block can be decided. Restore them from a backup, {_WITHOUT_OWNERS}; nothing is made in their place"
     )
 
 
 def _newest_directory(objects: list[Object], world: World) -> Directory | None:
     """Returns the directory that governance signed last, None when that is not here."""
-    signed = _config_map(objects, names.membership_config(world.name))
+    signed = _find_config_map(objects, names.membership_config(world.name))
     data = data_of(signed, "binaryData").get(DIRECTORY_FILE) if signed else None
     try:
         return decode(Directory, data) if data else None
@@ -171,32 +171,30 @@ def _newest_directory(objects: list[Object], world: World) -> Directory | None:
         return None
 
 
-def _advice(left: dict[str, list[Object]], world: World) -> str:
+def _describe_options(left: dict[str, list[Object]], world: World) -> str:
     """Returns what lies there, and both ways on; no command in it destroys anything."""
-    genesis = {uid: _config_map(objects, names.genesis_config(world.name)) for uid, objects in left.items()}
+    genesis = {uid: _find_config_map(objects, names.genesis_config(world.name)) for uid, objects in left.items()}
     uid = max(left, key=lambda uid: (genesis[uid] is not None, len(left[uid]), uid))
     says = f"a former World {world.name} lies here, and nothing is made beside it"
     # Also a shell that is given the rest of the sentence with the command takes it for what it is.
     rest = (
-        f"{_counted(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete the"
+        f"{_summarize(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete the"
         " former one for good"
     )
     if genesis[uid] is None and world.spec.join is None:
-        return (
-            f"{says}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_FREE}. It has left {rest}"
-        )
+        return f"{says}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}. It has left {rest}"
     command = f"kubectl -n {world.metadata.namespace} annotate --overwrite aw/{world.name} {ADOPT}={uid}"
     return f"{says}. To go on with it: {command} # it has left {rest}"
 
 
-def _counted(objects: list[Object]) -> str:
-    counts = Counter(_NOUNS.get(obj["kind"], "") if is_irreplaceable(obj) else "" for obj in objects)
-    parts = [f"{counts[noun]} {noun}" for noun in _NOUNS.values() if counts[noun]]
+def _summarize(objects: list[Object]) -> str:
+    counts = Counter(_KIND_DESCRIPTIONS.get(obj["kind"], "") if is_irreplaceable(obj) else "" for obj in objects)
+    parts = [f"{counts[noun]} {noun}" for noun in _KIND_DESCRIPTIONS.values() if counts[noun]]
     parts += [f"{counts['']} other objects"] if counts[""] else []
     return ", ".join(parts)
 
 
-async def _adopt(here: Pass, objects: list[Object]) -> str:
+async def _adopt(here: WorldScope, objects: list[Object]) -> str:
     """Makes the objects this World's own, with the owners that its deletionPolicy asks for; what runs runs on."""
     world, applier = here.world, here.applier
     retain = world.spec.deletion_policy == "Retain"
@@ -212,4 +210,4 @@ async def _adopt(here: Pass, objects: list[Object]) -> str:
         await applier.patch(obj, {"metadata": {**patch, "annotations": {WORLD_UID: world.metadata.uid}}})
     await applier.set_owners(retain=retain)
     log.info("World %s/%s takes up %d objects of a former one", world.metadata.namespace, world.name, len(taken))
-    return f"goes on with what the former World {world.name} has left: {_counted(taken)}" if taken else ""
+    return f"goes on with what the former World {world.name} has left: {_summarize(taken)}" if taken else ""

@@ -39,10 +39,10 @@ from agentworld_operator.resources.objects import Object, data_of, name_of
 
 log = logging.getLogger(__name__)
 
-_REVOCATION = "revocation-"
+_REVOCATION_PREFIX = "revocation-"
 
 
-class KubernetesHome:
+class KubernetesBackend:
     """The Kubernetes implementation of ``agentworld_control.backend.Home``, for one reconcile of one world.
 
     ``held`` are the generations of each MembershipKey, ``identities`` and their ``peer_ids`` those
@@ -98,7 +98,7 @@ class KubernetesHome:
             if live is None:
                 await self._applier.create(wanted)
             else:
-                await self._applier.patch(live, {"metadata": _marks(wanted), "data": wanted["data"]})
+                await self._applier.patch(live, {"metadata": _labels_and_annotations(wanted), "data": wanted["data"]})
             self._read_again(key.name)
             return
         if self.held[key.name].keys or not key.spec.secret_ref:  # else it is the first key of a person's own
@@ -216,7 +216,7 @@ class KubernetesHome:
         else:
             desired = files.identity_secret(self._world, validator.name, generate())
             if live is not None:
-                await self._applier.patch(live, {"metadata": _marks(desired)})
+                await self._applier.patch(live, {"metadata": _labels_and_annotations(desired)})
             stored = await self._applier.create(desired)
             if stored is None:
                 return
@@ -234,7 +234,7 @@ class KubernetesHome:
             try:
                 if name == files.DIRECTORY_FILE:
                     directory = decode(Directory, data)
-                elif name.startswith(_REVOCATION):
+                elif name.startswith(_REVOCATION_PREFIX):
                     statement = decode(Revocation, data)
                     revocations[statement.key_id] = statement
             except AgentWorldError as error:
@@ -243,7 +243,9 @@ class KubernetesHome:
 
     async def store(self, signed: SignedDocuments) -> None:
         """Writes the ConfigMap, once there is anything to write."""
-        documents = {f"{_REVOCATION}{key_id}.cbor": encode(item) for key_id, item in sorted(signed.revocations.items())}
+        documents = {
+            f"{_REVOCATION_PREFIX}{key_id}.cbor": encode(item) for key_id, item in sorted(signed.revocations.items())
+        }
         if signed.directory is not None:
             documents[files.DIRECTORY_FILE] = encode(signed.directory)
         if documents or self._signing:
@@ -280,12 +282,12 @@ class KubernetesHome:
         return self._context.nodes(self.pods[node].address, **options)
 
 
-def folder_revision(folder: Object | None) -> str:
+def key_dir_revision(folder: Object | None) -> str:
     """Returns a word that changes whenever a key folder does, empty while there is none."""
     return "" if folder is None else f"{'.'.join(sorted(data_of(folder)))}.{key_id_in(folder, 'active')[:8]}"
 
 
-def _marks(desired: Object) -> Object:
+def _labels_and_annotations(desired: Object) -> Object:
     """Returns the metadata by which an object that a person made becomes the World's."""
     return {part: desired["metadata"][part] for part in ("labels", "annotations")}
 

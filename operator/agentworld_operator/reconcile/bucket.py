@@ -28,52 +28,55 @@ from agentworld_operator.resources.objects import data_of
 
 log = logging.getLogger(__name__)
 
-COPY_SECONDS = 100.0
+RESTORE_TIMEOUT_SECONDS = 100.0
 """The longest time that a pass takes for a copy: other worlds need its worker."""
 
-ANSWER_SECONDS = 10.0
+HEIGHT_TIMEOUT_SECONDS = 10.0
 """The longest time that it takes to hear how far a bucket is."""
 
-_FROM, _OWN, _IDENTITY = "spec.restore.from", "spec.storage.objectStore", "spec.restore.identityRef"
+_FROM_FIELD, _STORE_FIELD, _IDENTITY_FIELD = "spec.restore.from", "spec.storage.objectStore", "spec.restore.identityRef"
 
-_OWN_KEYS = (
+_KEYS_REMEDY = (
     "name a Secret with the file that `age-keygen` wrote for one of spec.backup.recipients, or the keys themselves in"
     " secretRef of MembershipKeys; where they are lost for good, set newKeys"
 )
 
-_IN_MANIFEST = {
-    "bucket": (_FROM, "correct the bucket, its prefix or spec.worldId; to begin a new world, remove spec.restore"),
+_MANIFEST_FIELDS = {
+    "bucket": (
+        _FROM_FIELD,
+        "correct the bucket, its prefix or spec.worldId; to begin a new world, remove spec.restore",
+    ),
     "--genesis-hash": ("spec.restore.genesisHash", None),
     "--height": ("spec.restore.height", None),
-    "--identity": (_IDENTITY, _OWN_KEYS),
-    "keys": (_IDENTITY, _OWN_KEYS),
+    "--identity": (_IDENTITY_FIELD, _KEYS_REMEDY),
+    "keys": (_IDENTITY_FIELD, _KEYS_REMEDY),
 }
 """What a command calls an option is a field here, sometimes with another way out."""
 
 
-async def read_copy(kube: KubernetesApi, topology: Topology, *, now_ms: int) -> RestoreHandoff:
+async def read_restore_point(kube: KubernetesApi, topology: Topology, *, now_ms: int) -> RestoreHandoff:
     """Returns what the bucket has of a World.
 
     Raises a typed error that names the field which is wrong, and the way out.
     """
     world = topology.world
     try:
-        secrets = await _secrets(kube, world)
-        own_keys = await _own_keys(kube, topology)
-        async with asyncio.timeout(COPY_SECONDS):
-            return await _Search(topology, secrets, now_ms).run(own_keys)
+        secrets = await _read_secrets(kube, world)
+        own_keys = await _read_user_keys(kube, topology)
+        async with asyncio.timeout(RESTORE_TIMEOUT_SECONDS):
+            return await _RestorePointSearch(topology, secrets, now_ms).run(own_keys)
     except TimeoutError:
-        place = _FROM if world.spec.restore and world.spec.restore.from_ else _OWN
-        says = f"has not given the copy within {COPY_SECONDS:g} s"
+        place = _FROM_FIELD if world.spec.restore and world.spec.restore.from_ else _STORE_FIELD
+        says = f"has not given the copy within {RESTORE_TIMEOUT_SECONDS:g} s"
         raise NotAvailable(says, field=place, remedy="see the log of the object store") from None
     except AgentWorldError as error:
-        field, remedy = _IN_MANIFEST.get(error.field or "", (error.field, None))
+        field, remedy = _MANIFEST_FIELDS.get(error.field or "", (error.field, None))
         error.field, error.remedy = field, remedy or error.remedy
         raise
 
 
 @dataclass(frozen=True)
-class _Search:
+class _RestorePointSearch:
     """The search for the copy with which a World begins."""
 
     topology: Topology
@@ -89,11 +92,13 @@ class _Search:
         identity = None
         if wanted.identity_ref is not None:
             secret = self.secrets[SecretEntry(**vars(wanted.identity_ref))]
-            identity = decode_text(secret, field=_IDENTITY)
+            identity = decode_text(secret, field=_IDENTITY_FIELD)
         place = wanted.from_ or own
         if place is None:
-            raise InvalidField("is missing, as is spec.storage.objectStore", field=_FROM, remedy="name the bucket")
-        with self._open(place, _OWN if place == own else _FROM) as store:
+            raise InvalidField(
+                "is missing, as is spec.storage.objectStore", field=_FROM_FIELD, remedy="name the bucket"
+            )
+        with self._open(place, _STORE_FIELD if place == own else _FROM_FIELD) as store:
             genesis_hash = await find_genesis(store, wanted.genesis_hash or None)
             source = BucketSource(store, genesis_hash)
             copy = await find_restore_point(source, height=wanted.height, identity=identity)
@@ -102,15 +107,15 @@ class _Search:
         # The own bucket, where new blocks go, may have some already.
         mine: Mapping[int, str | None] = {}
         if own is not None and own.secrets:
-            with self._open(own, _OWN) as store:
-                mine = await _ends(BucketSource(store, genesis_hash), copy.height)
-        with self._open(place, _FROM) as store:
+            with self._open(own, _STORE_FIELD) as store:
+                mine = await _boundary_block_ids(BucketSource(store, genesis_hash), copy.height)
+        with self._open(place, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
-            if not _has_gone_on(mine, {height: await source.block_id(height) for height in mine}, copy.height):
+            if not _has_own_continuation(mine, {height: await source.block_id(height) for height in mine}, copy.height):
                 found = await self._restored(source, copy, own_keys)
                 return dataclasses.replace(found, past=RestoreSpec(from_=place, height=copy.height))
         # The world was restored once before, and is lost again.
-        with self._open(own or place, _OWN) as store:
+        with self._open(own or place, _STORE_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             return await self._restored(
                 source, await find_restore_point(source, height=None, identity=identity), own_keys
@@ -133,14 +138,14 @@ class _Search:
         return opened(place, self.secrets.__getitem__, self.world.spec.world_id, field=field)
 
 
-async def _ends(source: BucketSource, height: int) -> dict[int, str | None]:
+async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
     """Returns the ids of the last block up to a height and of the one behind that height, as far as they are there."""
     tip = await source.tip()
     wanted = [] if tip is None else [min(tip.height, height), *range(height + 1, min(tip.height, height + 1) + 1)]
     return {number: await source.block_id(number) for number in wanted}
 
 
-def _has_gone_on(mine: Mapping[int, str | None], there: Mapping[int, str | None], height: int) -> bool:
+def _has_own_continuation(mine: Mapping[int, str | None], there: Mapping[int, str | None], height: int) -> bool:
     """True when the World's own bucket has what came after a block once the world had been restored there.
 
     ``mine`` are the ids of blocks in the own bucket, ``there`` those in the bucket that has the copy. Raises
@@ -149,21 +154,21 @@ def _has_gone_on(mine: Mapping[int, str | None], there: Mapping[int, str | None]
     for number in (number for number in mine if number <= height):
         if mine[number] != there[number]:
             says = f"the bucket has other blocks of this world, up to {number} at least, which do not lead to {height}"
-            raise InvalidField(says, field=_OWN, remedy="name another prefix there")
+            raise InvalidField(says, field=_STORE_FIELD, remedy="name another prefix there")
     if height + 1 in mine and mine[height + 1] == there[height + 1]:
         says = f"the bucket also has the blocks after {height}, and this world would make others in their place"
         remedy = "name that bucket in spec.restore.from, and here one with another prefix"
-        raise InvalidField(says, field=_OWN, remedy=remedy)
+        raise InvalidField(says, field=_STORE_FIELD, remedy=remedy)
     return height + 1 in mine
 
 
-async def _secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, bytes]:
+async def _read_secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, bytes]:
     """Returns the entries of Secrets that are needed to read the copy, or raises NotFound for one that is missing."""
     wanted, own = world.spec.restore or RestoreSpec(), world.spec.storage.object_store
-    fields = dict.fromkeys(own.secrets if own else (), f"{_OWN}.secretRef")
-    fields |= dict.fromkeys(wanted.from_.secrets if wanted.from_ else (), f"{_FROM}.secretRef")
+    fields = dict.fromkeys(own.secrets if own else (), f"{_STORE_FIELD}.secretRef")
+    fields |= dict.fromkeys(wanted.from_.secrets if wanted.from_ else (), f"{_FROM_FIELD}.secretRef")
     if wanted.identity_ref is not None:
-        fields[SecretEntry(**vars(wanted.identity_ref))] = _IDENTITY
+        fields[SecretEntry(**vars(wanted.identity_ref))] = _IDENTITY_FIELD
     names = list(dict.fromkeys(entry.name for entry in fields))
     live = await asyncio.gather(*(kube.get("Secret", world.metadata.namespace, name) for name in names))
     data = {name: None if secret is None else data_of(secret) for name, secret in zip(names, live, strict=True)}
@@ -174,14 +179,14 @@ async def _secrets(kube: KubernetesApi, world: World) -> dict[SecretEntry, bytes
     return {entry: (data[entry.name] or {})[entry.key] for entry in fields}
 
 
-async def _own_keys(kube: KubernetesApi, topology: Topology) -> dict[str, Ed25519Signer]:
+async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, Ed25519Signer]:
     """Returns the keys that people have in Secrets of their own, by id."""
     names = [key.spec.secret_ref.name for key in topology.keys if key.spec.secret_ref is not None]
     live = await asyncio.gather(*(kube.get("Secret", topology.world.metadata.namespace, name) for name in names))
     return {key_id: signer for secret in live for key_id, signer in keys_in(secret).items()}
 
 
-async def saved_height(kube: KubernetesApi, world: World, genesis_hash: str) -> int | None:
+async def read_bucket_height(kube: KubernetesApi, world: World, genesis_hash: str) -> int | None:
     """Returns the last block that the World's own bucket lists; None without one, or while it does not answer us.
 
     Nodes that are stopped put their last blocks when nobody can ask them.
@@ -190,7 +195,7 @@ async def saved_height(kube: KubernetesApi, world: World, genesis_hash: str) -> 
     if own is None or own.secret_ref is None:
         return None
     try:
-        async with asyncio.timeout(ANSWER_SECONDS):
+        async with asyncio.timeout(HEIGHT_TIMEOUT_SECONDS):
             secret = await kube.get("Secret", world.metadata.namespace, own.secret_ref.name)
             entries = {} if secret is None else data_of(secret)
             with opened(own, lambda entry: entries[entry.key], world.spec.world_id) as store:

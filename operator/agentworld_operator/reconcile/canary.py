@@ -8,37 +8,37 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_operator.plan import canary
 from agentworld_operator.plan.pod_state import FULL_QUOTA, claim_of
 from agentworld_operator.plan.pods import validator_pod
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import COMPONENT_LABEL, TEMPLATE_HASH, Object, annotation, is_deleting, label
 
-_BEGUN = "is replaced once a pod with the change has started beside its volume"
-_BROKEN = "goes on as it is, as it would not start again with the change"
+_IN_PROGRESS = "is replaced once a pod with the change has started beside its volume"
+_FAILED = "goes on as it is, as it would not start again with the change"
 _REFUSED = "goes on as it is, as a pod with the change is refused"
 _NO_ROOM = "stays until there is room for one pod more than the World has, to try the change on"
 
 
-def canary_trouble(here: Pass, node: NodePlan) -> str:
+def explain_canary_failure(here: WorldScope, node: NodePlan) -> str:
     """Returns why a validator stays as it is, where its canary shows that the next pod would not start; else empty."""
     pod = here.applier.our("Pod", node.name)
     live = here.applier.our("Pod", canary.canary_name(node.name))
-    if pod is None or live is None or not _counts(here, live, _next(here, node, pod)):
+    if pod is None or live is None or not _is_valid(here, live, _desired_pod(here, node, pod)):
         return ""
     trouble = canary.describe_failure(live)
-    return f"{_BROKEN}: {trouble}" if trouble else ""
+    return f"{_FAILED}: {trouble}" if trouble else ""
 
 
-async def try_canary(here: Pass, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
+async def run_canary(here: WorldScope, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
     """Returns what the replacement of a pod that runs waits for; empty once its canary has passed.
 
     Where a quota leaves no room for a canary, a validator that the quorum does not need is one itself.
     """
-    applier, desired = here.applier, _next(here, node, pod)
+    applier, desired = here.applier, _desired_pod(here, node, pod)
     live = applier.our("Pod", canary.canary_name(node.name))
-    if live is not None and _counts(here, live, desired):
-        return "" if canary.has_passed(live) else _BEGUN
+    if live is not None and _is_valid(here, live, desired):
+        return "" if canary.has_passed(live) else _IN_PROGRESS
     if live is not None:
         await applier.remove(live)
-        return _BEGUN
+        return _IN_PROGRESS
     claim = applier.live("PersistentVolumeClaim", claim_of(pod))
     # A claim that goes with the pod is followed by another one, which may be anywhere.
     keeps_volume = claim is not None and not is_deleting(claim)
@@ -53,14 +53,14 @@ async def try_canary(here: Pass, node: NodePlan, pod: Object, *, needed: bool, d
             data_format=data_format,
         )
         if await applier.create(made) is not None:
-            return _BEGUN
+            return _IN_PROGRESS
     refusal = [*applier.foreign, *applier.refused][-1]
     if FULL_QUOTA not in refusal:
         return f"{_REFUSED}: {refusal}"
     return f"{_NO_ROOM}: {refusal}" if needed else ""
 
 
-async def remove_canaries(here: Pass, *, but: Collection[str]) -> None:
+async def delete_canaries(here: WorldScope, *, but: Collection[str]) -> None:
     """Takes away all canaries but those of some validators."""
     wanted = [canary.canary_name(name) for name in but]
     for name, pod in here.applier.ours("Pod").items():
@@ -68,10 +68,10 @@ async def remove_canaries(here: Pass, *, but: Collection[str]) -> None:
             await here.applier.remove(pod)
 
 
-def _next(here: Pass, node: NodePlan, pod: Object) -> Object:
+def _desired_pod(here: WorldScope, node: NodePlan, pod: Object) -> Object:
     return validator_pod(here.topology, node, here.context.settings.image, claim=claim_of(pod))
 
 
-def _counts(here: Pass, live: Object, desired: Object) -> bool:
+def _is_valid(here: WorldScope, live: Object, desired: Object) -> bool:
     is_current = annotation(live, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
     return is_current and not is_deleting(live) and not canary.is_expired(live, now_ms=here.now_ms)

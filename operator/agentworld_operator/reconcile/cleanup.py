@@ -17,9 +17,9 @@ from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.events import tell
-from agentworld_operator.reconcile.read import members_of
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.events import post_world_event
+from agentworld_operator.reconcile.read import resources_of
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
     COMPONENT_LABEL,
     MANAGER,
@@ -42,13 +42,13 @@ FINALIZER = "agentworld.dev/leave"
 until it has left the directory. With it they, or their namespace, could not be deleted once the operator is gone."""
 
 
-def orphans(here: Pass) -> list[str]:
+def orphaned_pods(here: WorldScope) -> list[str]:
     """Returns the validators whose resource was deleted while their pod is still there."""
     pods, validators = here.applier.ours("Pod"), here.validators
     return [name for name, pod in pods.items() if label(pod, COMPONENT_LABEL) == "validator" and name not in validators]
 
 
-def with_force_of_deleted(here: Pass) -> Topology:
+def with_forced_removal(here: WorldScope) -> Topology:
     """Returns the plan with the removal forced where all who leave were deleted with that annotation on them."""
     topology, world = here.topology, here.world
     existing = [validator.name for validator in topology.validators]
@@ -62,14 +62,14 @@ def with_force_of_deleted(here: Pass) -> Topology:
     return dataclasses.replace(topology, world=dataclasses.replace(world, metadata=metadata))
 
 
-async def remove_departed(here: Pass, directory: Directory) -> list[str]:
+async def delete_departed_validators(here: WorldScope, directory: Directory) -> list[str]:
     """Takes away the pods, keys and volumes of validators that left the directory; returns their names."""
     # A World that is applied again with fewer replicas must not lose what the others need to vote for that.
     trusted = [key.key_id for member in directory.members for key in member.keys]
     folders = [secret for secret in here.applier.ours("Secret").values() if label(secret, VALIDATOR_LABEL)]
     seated = [label(secret, VALIDATOR_LABEL) for secret in folders if key_id_in(secret, "active") in trusted]
-    staying, gone = [*here.validators, *orphans(here), *seated], []
-    for name in orphans(here):
+    staying, gone = [*here.validators, *orphaned_pods(here), *seated], []
+    for name in orphaned_pods(here):
         pod = here.applier.children["Pod"][name]
         if find_member(directory, annotation(pod, NODE_ID)) is None:
             await here.applier.remove(pod)
@@ -80,11 +80,11 @@ async def remove_departed(here: Pass, directory: Directory) -> list[str]:
             if validator and validator not in staying:
                 await here.applier.remove(obj)
     for name in gone:
-        await tell(here, reasons.VALIDATOR_LEFT, f"{name} has left the directory")
+        await post_world_event(here, reasons.VALIDATOR_LEFT, f"{name} has left the directory")
     return gone
 
 
-async def end_requests(here: Pass, facts: WorldFacts, departed: Sequence[str]) -> None:
+async def clear_force_annotations(here: WorldScope, facts: WorldFacts, departed: Sequence[str]) -> None:
     """Takes away the annotations by which people had something forced that is done: they must not force the next."""
     applier, raw_world, directory = here.applier, here.snapshot.raw_world, facts.membership.in_force
     highest = max((status.head.height for status in facts.statuses.values()), default=0)
@@ -106,7 +106,7 @@ async def end_requests(here: Pass, facts: WorldFacts, departed: Sequence[str]) -
             await applier.remove_annotation(here.snapshot.raw_keys[key.name], FORCE_REVOKE)
 
 
-async def release(here: Pass, directory: Directory | None) -> None:
+async def delete_unused_resources(here: WorldScope, directory: Directory | None) -> None:
     """Deletes the implied resources of validators that have left the directory and whose pods are gone."""
     context, world, topology, pods = here.context, here.world, here.topology, here.applier.ours("Pod")
     for name, raw in here.snapshot.raw_validators.items():
@@ -140,10 +140,10 @@ async def release(here: Pass, directory: Directory | None) -> None:
 # What Worlds have left that are gone themselves
 
 
-async def release_orphans(context: Context, namespace: str, world: str) -> None:
+async def release_orphaned_resources(context: Context, namespace: str, world: str) -> None:
     """Takes our finalizer from the Validators of a World that goes or is gone, and says so on what remains."""
     for kind in ("Validator", "MembershipKey"):
-        for raw in members_of(world, await context.kube.find(kind, namespace)):
+        for raw in resources_of(world, await context.kube.find(kind, namespace)):
             await _drop_finalizer(context, raw)
             if is_deleting(raw):
                 continue
@@ -157,7 +157,7 @@ async def release_orphans(context: Context, namespace: str, world: str) -> None:
                 await context.kube.patch_status(kind, namespace, name_of(raw), patch)
 
 
-async def delete_given_up(context: Context, namespace: str) -> None:
+async def delete_leftovers(context: Context, namespace: str) -> None:
     """Deletes what Worlds with deletionPolicy Delete have left: one that was just edited to say so had no time for it.
 
     Without the operator it stays, and the next World of the name tells of it.

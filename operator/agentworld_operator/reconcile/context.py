@@ -24,9 +24,9 @@ from agentworld_operator.settings import Settings
 
 # What was said in statuses of which the API server has kept only a part.
 
-REPORTED_KEPT = 4096
+MAX_CACHED_STATUSES = 4096
 
-COUNT_MS = 10_000
+THROTTLE_INTERVAL_MS = 10_000
 """Between two statuses of a world that are written only because there are more blocks."""
 
 
@@ -51,11 +51,11 @@ class StatusCache:
         if (answer.get("status") or {}) == status:
             return
         self._statuses[uid_of(answer)] = (answer["metadata"]["resourceVersion"], status)
-        if len(self._statuses) > REPORTED_KEPT:
+        if len(self._statuses) > MAX_CACHED_STATUSES:
             del self._statuses[next(iter(self._statuses))]
 
 
-class Pace:
+class StatusThrottle:
     """Whose status is written next, of those that differ only in how many blocks there are: one every ten seconds.
 
     That is the World's every other time, and else the one that has waited longest.
@@ -81,7 +81,7 @@ class Pace:
         """Returns when the next one may be written."""
         last_ms = next(reversed(self._written.values()), 0)
         # A clock that was set back must not keep all statuses as they are.
-        return max(last_ms + COUNT_MS, now_ms) if last_ms <= now_ms else now_ms
+        return max(last_ms + THROTTLE_INTERVAL_MS, now_ms) if last_ms <= now_ms else now_ms
 
     def forget_others(self, uids: Collection[str]) -> None:
         """Drops what is known of all but these objects."""
@@ -111,7 +111,7 @@ class Context:
     now_ms: Callable[[], int] = unix_ms
     settled: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
     reported: StatusCache = dataclasses.field(default_factory=StatusCache)
-    pace: Pace = dataclasses.field(default_factory=Pace)
+    pace: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)
     membership: dict[str, MembershipResult] = dataclasses.field(default_factory=dict)
     """The last result of the membership driver for each world, by the hash of its genesis."""
     evidence: dict[str, Equivocation | None] = dataclasses.field(default_factory=dict)
@@ -133,13 +133,13 @@ class Context:
     given_up: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """Namespace and uid of Worlds that were deleted with deletionPolicy Delete."""
 
-    def of_one_world(self) -> Context:
+    def with_empty_caches(self) -> Context:
         """Returns the same with a memory of its own, so that what is known of a world can go with it."""
         return dataclasses.replace(
             self,
             settled=AppliedVersions(),
             reported=StatusCache(),
-            pace=Pace(),
+            pace=StatusThrottle(),
             membership={},
             evidence={},
             redeliveries={},
@@ -149,7 +149,7 @@ class Context:
             refreshed=set(),
         )
 
-    def forget_gone(self, snapshot: Snapshot) -> None:
+    def forget_deleted(self, snapshot: ApiSnapshot) -> None:
         """Drops what is known of pods and other objects that a world had, and has no more."""
         uids = {uid_of(live) for objects in snapshot.children.values() for live in objects.values()}
         self.settled.forget_others(uids)
@@ -160,7 +160,7 @@ class Context:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Snapshot:
+class ApiSnapshot:
     """Everything of one world in the API server, read fresh; manifests that break a rule are in ``invalid``."""
 
     raw_world: Object

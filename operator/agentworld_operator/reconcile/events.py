@@ -13,13 +13,13 @@ from agentworld_control.conditions import FALSE, TRUE
 from agentworld_core.dataclass import dataclass
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import MANAGER, Object, digest_of, name_of, uid_of
 
 log = logging.getLogger(__name__)
 
 NORMAL, WARNING = "Normal", "Warning"
-_STALLED = (reasons.KEY_REFUSED, reasons.REVOCATION_REFUSED, reasons.REVOCATION_STALLED)
+_STALLED_REASONS = (reasons.KEY_REFUSED, reasons.REVOCATION_REFUSED, reasons.REVOCATION_STALLED)
 
 
 @dataclass(frozen=True)
@@ -34,7 +34,7 @@ class EventRecord:
 def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecord]:
     """Yields what changed for a World between its stored status and the new one."""
     before = stored.get("status") or {}
-    yield from _invalid(before, status)
+    yield from _invalid_events(before, status)
     initialized = condition_of(status, reasons.INITIALIZED)
     if initialized.get("status") == TRUE and condition_of(before, reasons.INITIALIZED).get("status") != TRUE:
         yield EventRecord(reasons.WORLD_INITIALIZED, str(initialized.get("message")))
@@ -52,16 +52,16 @@ def world_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRec
     )
     if degraded.get("status") == TRUE and degraded.get("reason") not in quiet:
         yield EventRecord(str(degraded.get("reason")), str(degraded.get("message")), type=WARNING)
-    yield from _writer(before, status)
-    yield from _parties(before, status, own=name_of(stored))
-    yield from _revocations(before, status)
-    yield from _alerts(before, status)
+    yield from _sequencer_events(before, status)
+    yield from _party_events(before, status, own=name_of(stored))
+    yield from _revocation_events(before, status)
+    yield from _alert_events(before, status)
 
 
 def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -> Iterator[EventRecord]:
     """Yields what changed for a Validator; ``epoch`` is that of the directory by which it is a member or not."""
     name, before = name_of(stored), stored.get("status") or {}
-    yield from _invalid(before, status)
+    yield from _invalid_events(before, status)
     was, is_now = (condition_of(item, reasons.MEMBER).get("status") for item in (before, status))
     if is_now == TRUE and was != TRUE:
         yield EventRecord(reasons.VALIDATOR_JOINED, f"{name} is a member of the directory of epoch {epoch}")
@@ -80,7 +80,7 @@ def validator_events(stored: Object, status: Mapping[str, Any], *, epoch: int) -
 def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecord]:
     """Yields what changed for a MembershipKey."""
     before = stored.get("status") or {}
-    yield from _invalid(before, status)
+    yield from _invalid_events(before, status)
     old, new = before.get("activeKeyId"), status.get("activeKeyId")
     if old and new and old != new:
         yield EventRecord(reasons.KEY_ROTATED, f"{name_of(stored)} signs with key {new} instead of {old}")
@@ -89,7 +89,7 @@ def key_events(stored: Object, status: Mapping[str, Any]) -> Iterator[EventRecor
         yield EventRecord(reasons.UNKNOWN_KEY, str(found.get("message")), type=WARNING)
 
 
-def _invalid(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+def _invalid_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     """Yields what is wrong with a manifest, a key or the genesis, when that was not said before."""
     old, new = (
         (item.get("reason"), item.get("message"))
@@ -99,7 +99,7 @@ def _invalid(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[E
         yield EventRecord(str(new[0]), str(new[1]), type=WARNING)
 
 
-def _writer(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+def _sequencer_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     old, new = before.get("sequencer") or {}, status.get("sequencer") or {}
     if int(new.get("term") or 0) < int(old.get("term") or 0):
         return  # A term without a valid holder: see the condition Degraded.
@@ -107,7 +107,7 @@ def _writer(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[Ev
         yield EventRecord(reasons.WRITER_CHANGED, f"{new['holder']} is the writer (term {new.get('term')})")
 
 
-def _parties(before: Mapping[str, Any], status: Mapping[str, Any], *, own: str) -> Iterator[EventRecord]:
+def _party_events(before: Mapping[str, Any], status: Mapping[str, Any], *, own: str) -> Iterator[EventRecord]:
     """Yields what became of the members of other parties; of a party's own their Validators tell."""
     old, new = (
         [name for row in item.get("parties") or [] if row["name"] != own for name in row["members"]]
@@ -123,7 +123,7 @@ def _parties(before: Mapping[str, Any], status: Mapping[str, Any], *, own: str) 
         yield EventRecord(reasons.EQUIVOCATION, says, type=WARNING)
 
 
-def _revocations(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+def _revocation_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     old = {row.get("keyId"): row for row in before.get("revocations") or []}
     for row in status.get("revocations") or []:
         known = old.get(row["keyId"])
@@ -134,11 +134,11 @@ def _revocations(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterat
             says = f"key {row['keyId']} is refused by all {row.get('appliedBy', 0)} nodes"
             yield EventRecord(reasons.REVOCATION_CONVERGED, says)
     new, was = (condition_of(item, reasons.REVOCATIONS_CONVERGED) for item in (status, before))
-    if new.get("reason") in _STALLED and new.get("reason") != was.get("reason"):
+    if new.get("reason") in _STALLED_REASONS and new.get("reason") != was.get("reason"):
         yield EventRecord(reasons.REVOCATION_STALLED, str(new.get("message")), type=WARNING)
 
 
-def _alerts(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
+def _alert_events(before: Mapping[str, Any], status: Mapping[str, Any]) -> Iterator[EventRecord]:
     new, was = (condition_of(item, reasons.ALERTS_DELIVERED) for item in (status, before))
     if new.get("status") == FALSE and new.get("reason") != was.get("reason"):
         yield EventRecord(str(new.get("reason")), str(new.get("message")), type=WARNING)
@@ -151,7 +151,7 @@ def condition_of(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     return next((item for item in status.get("conditions") or [] if item.get("type") == kind), {})
 
 
-async def post(context: Context, about: Object, happened: EventRecord) -> None:
+async def post_event(context: Context, about: Object, happened: EventRecord) -> None:
     """Stores an Event about an object; an event that cannot be stored is logged and lost, the fact is in the status."""
     metadata, now_ms = about["metadata"], context.now_ms()
     if about["kind"] == "World":  # of which everything is told that happens to its other resources
@@ -186,6 +186,6 @@ async def post(context: Context, about: Object, happened: EventRecord) -> None:
         log.warning("event %s of %s: %s", happened.reason, name_of(about), error)
 
 
-async def tell(here: Pass, reason: str, message: str, *, kind: str = NORMAL) -> None:
+async def post_world_event(here: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:
     """Stores an Event about the World."""
-    await post(here.context, here.snapshot.raw_world, EventRecord(reason, message, type=kind))
+    await post_event(here.context, here.snapshot.raw_world, EventRecord(reason, message, type=kind))

@@ -32,8 +32,8 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.world.modules.genesis_modules import check_size
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.plan import files
-from agentworld_operator.reconcile.scope import Pass
-from agentworld_operator.reconcile.shared_genesis import check_party, end_search, find_genesis
+from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.reconcile.shared_genesis import check_pinned_genesis, delete_genesis_pod, obtain_shared_genesis
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, files_of, name_of
 
@@ -47,11 +47,11 @@ async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec
     """Returns the modules that a genesis names, read from ConfigMaps, and everything that is wrong with them."""
     names_wanted = named_config_maps(genesis)
     live = await asyncio.gather(*(kube.get("ConfigMap", namespace, name) for name in names_wanted))
-    named = {name: _source(item) for name, item in zip(names_wanted, live, strict=True) if item is not None}
+    named = {name: _as_source(item) for name, item in zip(names_wanted, live, strict=True) if item is not None}
     others = []
     if names_blobs(genesis):
         labelled = await kube.find("ConfigMap", namespace, labels={ARTIFACT_LABEL: "true"})
-        others = [_source(item) for item in labelled if name_of(item) not in named]
+        others = [_as_source(item) for item in labelled if name_of(item) not in named]
     found = resolve_modules(genesis, config_maps=named, others=others)
     try:
         check_size(found.modules, "spec.genesis")  # the state too: a ConfigMap is to hold it all
@@ -60,7 +60,7 @@ async def find_modules(kube: KubernetesApi, namespace: str, genesis: GenesisSpec
     return found
 
 
-def _source(config_map: Object) -> Source:
+def _as_source(config_map: Object) -> Source:
     return Source(f"ConfigMap {name_of(config_map)}", files_of(config_map))
 
 
@@ -79,25 +79,25 @@ class GenesisResult:
     """What a party waits for."""
 
 
-async def ensure_genesis(here: Pass, *, acting: bool) -> GenesisResult:
+async def ensure_genesis(here: WorldScope, *, acting: bool) -> GenesisResult:
     """Returns the genesis: as stored, made when the world begins, or recovered from its nodes."""
     live = here.genesis
     if live is not None:
         if acting:
-            await end_search(here)
-        waiting = await _renew(here) if acting else None
-        return _known(here, live) if waiting is None else GenesisResult(unsigned=(waiting,))
+            await delete_genesis_pod(here)
+        waiting = await _collect_rekey_signatures(here) if acting else None
+        return _load_and_verify(here, live) if waiting is None else GenesisResult(unsigned=(waiting,))
     if not acting:
         return GenesisResult()
     if not here.topology.party:
-        return await (_recover(here) if here.has_begun else _make(here))
+        return await (_recover(here) if here.has_begun else _create(here))
     if here.has_begun and (recovered := await _recover(here)).genesis is not None:
         return recovered
-    found = await find_genesis(here)
+    found = await obtain_shared_genesis(here)
     return GenesisResult(next_step=found) if isinstance(found, str) else await _store(here, found)
 
 
-async def _renew(here: Pass) -> Draft | None:
+async def _collect_rekey_signatures(here: WorldScope) -> Draft | None:
     """Returns the directory without which a restored world cannot go on, while it lacks signatures."""
     found = files.read_rekey(here.applier.our("ConfigMap", objects.rekey_config(here.world.name)))
     if found is None or not found[1].lacks():
@@ -124,7 +124,7 @@ def _with_supported_version(topology: Topology, default_image: str) -> Topology:
     return dataclasses.replace(topology, parameters=parameters)
 
 
-async def _make(here: Pass) -> GenesisResult:
+async def _create(here: WorldScope) -> GenesisResult:
     """Makes and stores the genesis, once every key, identity and module is there."""
     world, home = here.world, here.home
     found = await find_modules(here.context.kube, world.metadata.namespace, world.spec.genesis)
@@ -147,13 +147,13 @@ async def _make(here: Pass) -> GenesisResult:
     return await _store(here, made)
 
 
-async def _recover(here: Pass) -> GenesisResult:
+async def _recover(here: WorldScope) -> GenesisResult:
     """Returns the genesis that a node still has, and stores it again."""
     name = objects.genesis_config(here.world.name)
     for pod in (pod for pod, facts in here.home.pods.items() if facts.address):
         try:
             found = await here.home.client(pod).genesis()
-            _check(here, found)
+            _verify_recovered(here, found)
         except AgentWorldError as error:
             log.warning("genesis of pod %s: %s", pod, error)
             continue
@@ -166,31 +166,31 @@ async def _recover(here: Pass) -> GenesisResult:
     return GenesisResult(lost={f"ConfigMap {name}": problem})
 
 
-def _known(here: Pass, live: Object) -> GenesisResult:
+def _load_and_verify(here: WorldScope, live: Object) -> GenesisResult:
     """Returns the genesis of the ConfigMap, into which others may have written that of another world."""
-    result = _parsed(live)
+    result = _parse(live)
     known_hash = here.status.get("genesisHash")
     if result.genesis is not None and known_hash and known_hash != content_id(encode(result.genesis)):
-        return _not_ours(live, _other_than(known_hash))
+        return _damaged_result(live, _hash_mismatch_error(known_hash))
     try:
         if result.genesis is not None:
-            check_party(here, result.genesis)
+            check_pinned_genesis(here, result.genesis)
     except AgentWorldError as error:
         problem = InvalidField(f"holds a genesis that this World may not run: {error}", remedy="correct spec.join")
         return GenesisResult(lost={f"ConfigMap {name_of(live)}": problem})
     return result
 
 
-def _check(here: Pass, found: Genesis) -> None:
+def _verify_recovered(here: WorldScope, found: Genesis) -> None:
     """Raises unless the genesis is the known one, or at least signed by keys that we hold."""
     if found.world_id != here.world.spec.world_id:
         raise InvalidField("is of another world", field="world_id", value=found.world_id)
-    check_party(here, found)
+    check_pinned_genesis(here, found)
     if here.topology.party:
         return
     if known_hash := here.status.get("genesisHash"):
         if known_hash != content_id(encode(found)):
-            raise _other_than(known_hash)
+            raise _hash_mismatch_error(known_hash)
         return
     check_first_directory(found.directory)
     check_threshold(found, found.directory)
@@ -199,28 +199,28 @@ def _check(here: Pass, found: Genesis) -> None:
         raise InvalidField("is not signed by any key that we hold", field="genesis")
 
 
-def _other_than(known_hash: str) -> InvalidField:
+def _hash_mismatch_error(known_hash: str) -> InvalidField:
     return InvalidField("is another than the status remembers", field="genesis", value=known_hash)
 
 
-async def _store(here: Pass, genesis: Genesis) -> GenesisResult:
+async def _store(here: WorldScope, genesis: Genesis) -> GenesisResult:
     if await here.applier.is_taken("ConfigMap", objects.genesis_config(here.world.name)):
         return GenesisResult()
     # From here on there is something to lose: first the keys are kept from going with the World.
     await here.applier.set_owners(retain=here.world.spec.deletion_policy == "Retain")
     stored = await here.applier.create(files.genesis_config_map(here.world.metadata, encode(genesis)))
     # Another operator may have been faster: what is stored counts.
-    return GenesisResult() if stored is None else _parsed(stored)
+    return GenesisResult() if stored is None else _parse(stored)
 
 
-def _parsed(live: Object) -> GenesisResult:
+def _parse(live: Object) -> GenesisResult:
     try:
         return GenesisResult(genesis=files.read_genesis(live))
     except AgentWorldError as error:
-        return _not_ours(live, error)
+        return _damaged_result(live, error)
 
 
-def _not_ours(live: Object, error: AgentWorldError) -> GenesisResult:
+def _damaged_result(live: Object, error: AgentWorldError) -> GenesisResult:
     problem = InvalidField(
         f"does not hold the genesis that was stored in it: {error}",
         remedy="restore it from a backup, or keep a copy and delete it while a node runs, which gives it back",

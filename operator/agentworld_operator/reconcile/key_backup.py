@@ -12,14 +12,14 @@ from agentworld_control.signature_collector import governance_signers
 from agentworld_core.errors import AgentWorldError, NotAvailable
 from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings, SealedKeys
 from agentworld_core.planning.topology import IMPLIED_LABEL
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import label
 
 log = logging.getLogger(__name__)
 
 
-def sealed_keys(here: Pass, *, genesis_hash: str) -> SealedKeys:
+def build_key_backup(here: WorldScope, *, genesis_hash: str) -> SealedKeys:
     """Returns the copy that nodes put into the bucket, signed by governance, and made again only after a change."""
     home, topology, snapshot = here.home, here.topology, here.snapshot
     recipients = here.world.spec.backup.recipients
@@ -34,7 +34,7 @@ def sealed_keys(here: Pass, *, genesis_hash: str) -> SealedKeys:
             node.node_id: home.identities[node.name] for node in topology.staying if node.name in home.identities
         },
     )
-    before = _given(here.applier.our("ConfigMap", objects.node_config(here.world.name)) or {})
+    before = _read_previous_backup(here.applier.our("ConfigMap", objects.node_config(here.world.name)) or {})
     try:
         signers = governance_signers(home, topology)
         return seal(kept, recipients, before=before, now_ms=here.now_ms, genesis_hash=genesis_hash, signers=signers)
@@ -43,7 +43,7 @@ def sealed_keys(here: Pass, *, genesis_hash: str) -> SealedKeys:
         return before
 
 
-def _given(config: Mapping[str, Any]) -> SealedKeys:
+def _read_previous_backup(config: Mapping[str, Any]) -> SealedKeys:
     """Returns the copy that nodes have; none where that is damaged, or of a later release: both are written again."""
     try:
         return NodeSettings.from_dict(json.loads(config["data"][SETTINGS_FILE])).sealed

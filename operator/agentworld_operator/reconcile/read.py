@@ -22,12 +22,12 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.kube import CHILD_KINDS, KubernetesApi
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.plan.sinks import UNREADABLE, Reference
-from agentworld_operator.reconcile.context import Context, Snapshot
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.context import ApiSnapshot, Context
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import Object, by_name, key_dir_secret, name_of
 
 
-async def read_world(kube: KubernetesApi, raw_world: Object) -> Snapshot:
+async def read_world(kube: KubernetesApi, raw_world: Object) -> ApiSnapshot:
     """Returns the World with its Validators, MembershipKeys and all objects made for it."""
     namespace, name = raw_world["metadata"]["namespace"], name_of(raw_world)
     mine = {WORLD_LABEL: name}
@@ -38,7 +38,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> Snapshot:
     )
     invalid: dict[str, InvalidManifest] = {}
     world = _parse(raw_world, invalid)
-    own_validators, own_keys = members_of(name, raw_validators), members_of(name, raw_keys)
+    own_validators, own_keys = resources_of(name, raw_validators), resources_of(name, raw_keys)
     validators = [_parse(raw, invalid) for raw in own_validators]
     keys = [_parse(raw, invalid) for raw in own_keys]
     made = {kind: by_name(found) for kind, found in zip(CHILD_KINDS, children, strict=True)}
@@ -47,7 +47,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> Snapshot:
             problem = why_not_named(world, item)
             if problem is not None and key_dir_secret(item.name) not in made["Secret"]:
                 invalid[f"Validator {item.name}"] = InvalidManifest(f"Validator {item.name}", [problem])
-    return Snapshot(
+    return ApiSnapshot(
         raw_world=raw_world,
         raw_validators=by_name(own_validators),
         raw_keys=by_name(own_keys),
@@ -63,7 +63,7 @@ async def read_world(kube: KubernetesApi, raw_world: Object) -> Snapshot:
     )
 
 
-def members_of(world: str, resources: Iterable[Object]) -> list[Object]:
+def resources_of(world: str, resources: Iterable[Object]) -> list[Object]:
     """Returns the Validators or MembershipKeys that name a world."""
     return [raw for raw in resources if (raw.get("spec") or {}).get("world") == world]
 
@@ -76,7 +76,7 @@ def _parse(raw: Object, invalid: dict[str, InvalidManifest]) -> Resource | None:
         return None
 
 
-async def read_named(kube: KubernetesApi, references: Iterable[Reference]) -> dict[Reference, Object | None]:
+async def read_referenced(kube: KubernetesApi, references: Iterable[Reference]) -> dict[Reference, Object | None]:
     """Returns objects that people have made as they are now, None for one that does not exist."""
 
     async def read(kind: str, namespace: str, name: str) -> Object | None:
@@ -95,13 +95,13 @@ async def read_named(kube: KubernetesApi, references: Iterable[Reference]) -> di
 
 log = logging.getLogger(__name__)
 
-CHECKED_KEPT = 4096
+MAX_CACHED_EVIDENCE = 4096
 
 
-async def poll(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
+async def poll_statuses(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
     """Returns the status of every pod that answers, by pod name; all are asked at the same time."""
     asked = [pod for pod in pods if pod.address]
-    answers = await asyncio.gather(*(_status(context, pod) for pod in asked))
+    answers = await asyncio.gather(*(_fetch_status(context, pod) for pod in asked))
     return {pod.name: answer for pod, answer in zip(asked, answers, strict=True) if answer is not None}
 
 
@@ -110,7 +110,7 @@ def startups_of(context: Context, pods: Iterable[PodState]) -> dict[str, str]:
     return {pod.name: context.startups[pod.uid] for pod in pods if pod.address and pod.uid in context.startups}
 
 
-def own_answers(
+def select_authentic(
     answers: Mapping[str, NodeStatus],
     *,
     genesis_hash: str,
@@ -191,7 +191,9 @@ async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
     return False
 
 
-async def proven_evidence(here: Pass, genesis: Genesis, statuses: Mapping[str, NodeStatus]) -> dict[str, Equivocation]:
+async def collect_evidence(
+    here: WorldScope, genesis: Genesis, statuses: Mapping[str, NodeStatus]
+) -> dict[str, Equivocation]:
     """Returns the proofs that nodes tell of, those that hold: no node is believed that another one voted twice."""
     known = here.context.evidence
     reported = {content_hash for status in statuses.values() for content_hash in status.proofs}
@@ -202,17 +204,17 @@ async def proven_evidence(here: Pass, genesis: Genesis, statuses: Mapping[str, N
         try:
             for item in (await node.evidence()).items:
                 key = evidence_id(item)
-                if key in known or key not in status.proofs or len(known) >= CHECKED_KEPT:
+                if key in known or key not in status.proofs or len(known) >= MAX_CACHED_EVIDENCE:
                     continue
                 directory = await follow_directories(node, genesis.directory, item.first.directory_epoch)
-                known[key] = _checked(item, directory, name)
+                known[key] = _verify(item, directory, name)
         except AgentWorldError as error:
             log.warning("the evidence of node %s: %s", name, error)
     found = {key: known.get(key) for key in sorted(reported)}
     return {key: item for key, item in found.items() if item is not None and item.first.world_id == genesis.world_id}
 
 
-def _checked(item: Equivocation, directory: Directory, name: str) -> Equivocation | None:
+def _verify(item: Equivocation, directory: Directory, name: str) -> Equivocation | None:
     try:
         check_equivocation(item, directory)
     except AgentWorldError as error:
@@ -221,7 +223,7 @@ def _checked(item: Equivocation, directory: Directory, name: str) -> Equivocatio
     return item
 
 
-async def _status(context: Context, pod: PodState) -> NodeStatus | None:
+async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
     """Returns what a pod says; a node of an older release signs nothing, one that has signed before always does."""
     try:
         document, signer = await context.nodes(pod.address).signed_status()

@@ -25,8 +25,8 @@ from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import sign
 from agentworld_operator.errors import Conflict
 from agentworld_operator.plan.alert_status import latest_replay
-from agentworld_operator.reconcile.events import tell
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.events import post_world_event
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import MANAGER, Object
 
@@ -34,32 +34,32 @@ log = logging.getLogger(__name__)
 
 REPLAY_NOW = "agentworld.dev/replay-now"
 
-SLACK_MS = 1_000
+CLOCK_SLACK_MS = 1_000
 """How much later than due a node is told: its clock may be a little behind."""
 
 
-async def redeliver(here: Pass, statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
+async def redeliver(here: WorldScope, statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
     """Tells each validator that has something to replay now to do so; returns all statuses afterwards."""
     asked = REPLAY_NOW in (here.snapshot.raw_world["metadata"].get("annotations") or {})
     dead = [node for name, node in here.validators.items() if name in statuses and statuses[name].alerts.dead]
-    have_run = _command if asked else _when_due
+    have_run = _send_replay_command if asked else _replay_if_due
     answers = await asyncio.gather(*(have_run(here, node, statuses[node.name]) for node in dead))
     after = {**statuses, **{node.name: said for node, said in zip(dead, answers, strict=True) if said is not None}}
     if asked:
         counts = {name: after[name].alerts.replay.replayed - statuses[name].alerts.replay.replayed for name in statuses}
         says = ", ".join(f"{count} of {name}" for name, count in sorted(counts.items()) if count > 0)
         message = f"dead letters that are sent again, as the World asked: {says or 'none'}"
-        await tell(here, reasons.DEAD_LETTERS_REPLAYED, message)
+        await post_world_event(here, reasons.DEAD_LETTERS_REPLAYED, message)
         await here.applier.remove_annotation(here.snapshot.raw_world, REPLAY_NOW)
-    due = [_due_ms(here, node, after[node.name].alerts) for node in dead]
+    due = [_next_replay_ms(here, node, after[node.name].alerts) for node in dead]
     here.due_ms += [due_ms for due_ms in due if due_ms is not None]
     return after
 
 
-async def _when_due(here: Pass, node: NodePlan, status: NodeStatus) -> NodeStatus | None:
+async def _replay_if_due(here: WorldScope, node: NodePlan, status: NodeStatus) -> NodeStatus | None:
     """Has a node run if that is due; returns its status afterwards, None when it was not told."""
     seen = status.alerts
-    due_ms = _due_ms(here, node, seen)
+    due_ms = _next_replay_ms(here, node, seen)
     if due_ms is None or due_ms > here.now_ms:
         return None
     # 1. A node that has taken over gives its Lease back by itself, when it has run.
@@ -68,21 +68,23 @@ async def _when_due(here: Pass, node: NodePlan, status: NodeStatus) -> NodeStatu
         return None
     # 2. Each run has a term of its own, so that a coordinator that stood still since then is refused.
     term = max(record_of(lease).term, seen.replay.term) + 1
-    taken = await _write(here, lease, f"{here.context.settings.own_namespace}/{MANAGER}", term)
+    taken = await _write_lease(here, lease, f"{here.context.settings.own_namespace}/{MANAGER}", term)
     if taken is None:
         return None
     here.context.redeliveries[here.world.metadata.uid, node.name] = here.now_ms
     # 3. The node decides: it may have run in the meantime, or know another time. Then it goes on by itself.
-    after = await _command(here, node, status, term)
+    after = await _send_replay_command(here, node, status, term)
     if after is None or after.alerts.replay.last_ms == seen.replay.last_ms:
-        await _write(here, taken, None, term)
+        await _write_lease(here, taken, None, term)
     return after
 
 
-async def _command(here: Pass, node: NodePlan, status: NodeStatus, term: int = 0) -> NodeStatus | None:
+async def _send_replay_command(
+    here: WorldScope, node: NodePlan, status: NodeStatus, term: int = 0
+) -> NodeStatus | None:
     """Tells a node to begin a run, at once without a term; returns its status afterwards, None when it refused."""
     signers = {signer.key_id: signer for signer in here.home.signers(node.key).values()}
-    signer, record = signers.get(status.active_key_id), _record(here, node, status.alerts)
+    signer, record = signers.get(status.active_key_id), _last_replay(here, node, status.alerts)
     if signer is None:
         return None
     command = AlertsCommand(
@@ -107,7 +109,7 @@ async def _command(here: Pass, node: NodePlan, status: NodeStatus, term: int = 0
         return None
 
 
-async def _write(here: Pass, lease: Object, holder: str | None, term: int) -> Object | None:
+async def _write_lease(here: WorldScope, lease: Object, holder: str | None, term: int) -> Object | None:
     """Writes the Lease and returns it as stored, None when somebody else has written it since it was read."""
     version = str(lease["metadata"]["resourceVersion"])
     lasts_ms = 5 * here.world.spec.replay.interval_ms // 2
@@ -119,15 +121,15 @@ async def _write(here: Pass, lease: Object, holder: str | None, term: int) -> Ob
         return None
 
 
-def _record(here: Pass, node: NodePlan, state: AlertsState) -> RedeliveryRecord:
+def _last_replay(here: WorldScope, node: NodePlan, state: AlertsState) -> RedeliveryRecord:
     rows = {row.get("targetNode"): row for row in here.status.get("replay") or []}
     return latest_replay(rows.get(node.name, {}), state, now_ms=here.now_ms)
 
 
-def _due_ms(here: Pass, node: NodePlan, state: AlertsState) -> int | None:
+def _next_replay_ms(here: WorldScope, node: NodePlan, state: AlertsState) -> int | None:
     """Returns when to tell a node, at most once an interval; None while there are no dead letters."""
     told_ms = here.context.redeliveries.get((here.world.metadata.uid, node.name), 0)
     told = RedeliveryRecord(last_ms=told_ms if told_ms <= here.now_ms else 0)
-    records = (_record(here, node, state), told)
+    records = (_last_replay(here, node, state), told)
     due = [next_run_ms(record, here.world.spec.replay, dead=state.dead) for record in records]
-    return max((due_ms + SLACK_MS for due_ms in due if due_ms is not None), default=None)
+    return max((due_ms + CLOCK_SLACK_MS for due_ms in due if due_ms is not None), default=None)

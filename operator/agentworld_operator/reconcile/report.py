@@ -26,27 +26,27 @@ from agentworld_operator.plan.status import (
     validator_status,
     world_status,
 )
-from agentworld_operator.reconcile.context import Context, Snapshot
+from agentworld_operator.reconcile.context import ApiSnapshot, Context
 from agentworld_operator.reconcile.events import (
     EventRecord,
     condition_of,
     key_events,
-    post,
+    post_event,
     validator_events,
     world_events,
 )
-from agentworld_operator.reconcile.read import members_of
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.read import resources_of
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import Object, annotation, name_of, uid_of
 from agentworld_operator.resources.status import merge_patch, milliseconds_of
 
 log = logging.getLogger(__name__)
 
-_COUNTS = {"head", "lag", "lastSeenTime", "reconcile", "storage.bucketHeight", "storage.bucketTime"}
+_PROGRESS_FIELDS = {"head", "lag", "lastSeenTime", "reconcile", "storage.bucketHeight", "storage.bucketTime"}
 """What changes in statuses while a world does nothing but commit blocks."""
 
 
-async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
+async def write_statuses(here: WorldScope, facts: WorldFacts) -> Mapping[str, Any]:
     """Writes the statuses of a World and of its Validators and MembershipKeys; returns that of the World.
 
     Some wait because they only count more blocks.
@@ -71,27 +71,27 @@ async def report(here: Pass, facts: WorldFacts) -> Mapping[str, Any]:
             new = key_status(facts, key, seen(stored), referenced_key_id=referenced_id)
             here.due_ms.append(milliseconds_of(new.get("progressDeadline")))
             statuses.append((stored, new, [*key_events(seen(stored), new)]))
-    waiting = [(stored, status) for stored, status, _ in statuses if _only_counts(context, stored, status)]
+    waiting = [(stored, status) for stored, status, _ in statuses if _differs_only_in_progress(context, stored, status)]
     for stored, status, changes in statuses:
-        if (stored, status) not in waiting and await _write(context, stored, status, changes):
+        if (stored, status) not in waiting and await _write_status(context, stored, status, changes):
             records += changes
         context.refreshed.add(uid_of(stored))
     for happened in records:
-        await post(context, raw, happened)
-    await _say_first(context, raw, told)
-    await _write_paced(here, waiting)
+        await post_event(context, raw, happened)
+    await _write_problem_annotation(context, raw, told)
+    await _write_throttled(here, waiting)
     if writes_world_last:
-        await _write(context, raw, told, world_changes)
+        await _write_status(context, raw, told, world_changes)
     return told
 
 
-async def _write_paced(here: Pass, waiting: Sequence[tuple[Object, Mapping[str, Any]]]) -> None:
+async def _write_throttled(here: WorldScope, waiting: Sequence[tuple[Object, Mapping[str, Any]]]) -> None:
     """Write one of the statuses that only count more blocks, if it is time for one."""
     context = here.context
     chosen = context.pace.next_of([stored for stored, _ in waiting], now_ms=here.now_ms)
     for stored, status in waiting:
         if stored is chosen:
-            await _write(context, stored, status)
+            await _write_status(context, stored, status)
             context.pace.written(stored, now_ms=here.now_ms)
     if len(waiting) > (chosen is not None):
         here.due_ms.append(context.pace.due_ms(here.now_ms))
@@ -102,10 +102,10 @@ def _has_failed(world: Object) -> bool:
 
     If a later write kept failing, each retry would show the World as healthy, and then report the failure again.
     """
-    return trouble_of(world.get("status") or {}) == reasons.RECONCILE_FAILED
+    return degraded_reason_of(world.get("status") or {}) == reasons.RECONCILE_FAILED
 
 
-async def _read_referenced_key_id(here: Pass, key: MembershipKey) -> str:
+async def _read_referenced_key_id(here: WorldScope, key: MembershipKey) -> str:
     """Return the id of the key in the Secret of ``spec.secretRef``, or an empty string if there is none.
 
     The operator works with a copy of the key, so the Secret may be deleted or emptied without harm.
@@ -120,7 +120,7 @@ async def _read_referenced_key_id(here: Pass, key: MembershipKey) -> str:
         return ""
 
 
-def _only_counts(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
+def _differs_only_in_progress(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
     """True when a status differs from the stored one in nothing but how many blocks there are."""
     before = context.reported.seen(stored).get("status") or {}
     patch = merge_patch(before, status)
@@ -129,16 +129,16 @@ def _only_counts(context: Context, stored: Object, status: Mapping[str, Any]) ->
         patch["head"] = None
     storage = patch.pop("storage", None) or {}
     changed = {*patch, *(f"storage.{name}" for name in storage)}
-    return bool(changed) and _COUNTS.issuperset(changed)
+    return bool(changed) and _PROGRESS_FIELDS.issuperset(changed)
 
 
-def trouble_of(status: Mapping[str, Any]) -> str:
+def degraded_reason_of(status: Mapping[str, Any]) -> str:
     """Returns the reason of the condition Degraded of a World while it is True, empty otherwise."""
     degraded = condition_of(status, reasons.DEGRADED)
     return str(degraded["reason"]) if degraded.get("status") == TRUE else ""
 
 
-async def report_invalid(context: Context, snapshot: Snapshot) -> None:
+async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
     """Says what is wrong with the manifests of a world; everything that runs is left as it is."""
     world, members = snapshot.raw_world, [*snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
     writes_world_last = _has_failed(world)
@@ -150,17 +150,19 @@ async def report_invalid(context: Context, snapshot: Snapshot) -> None:
             message = "; ".join(str(invalid) for invalid in snapshot.invalid.values())
         else:
             outdated = "the World has an invalid manifest, so changes are not applied; see its conditions"
-            await _write(context, raw, outdated_status(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms()))
+            await _write_status(
+                context, raw, outdated_status(raw, reasons.INVALID_SPEC, outdated, now_ms=context.now_ms())
+            )
             context.refreshed.add(uid_of(raw))
             continue
         status = invalid_status(raw, reasons.INVALID_SPEC, message, now_ms=context.now_ms())
         events = world_events if raw["kind"] == "World" else key_events
         if raw is world and writes_world_last:
-            await _say_first(context, raw, status)
-        await _write(context, raw, status, [*events(context.reported.seen(raw), status)])
+            await _write_problem_annotation(context, raw, status)
+        await _write_status(context, raw, status, [*events(context.reported.seen(raw), status)])
         context.refreshed.add(uid_of(raw))
         if raw is world and not writes_world_last:
-            await _say_first(context, raw, status)
+            await _write_problem_annotation(context, raw, status)
 
 
 async def report_failure(context: Context, namespace: str, name: str, cause: str) -> None:
@@ -170,14 +172,14 @@ async def report_failure(context: Context, namespace: str, name: str, cause: str
         return
     message = f"the operator cannot reconcile this World, so changes are not applied and status is outdated: {cause}"
     status = failed_status(world, message, now_ms=context.now_ms())
-    await _write(context, world, status, [*world_events(world, status)])
+    await _write_status(context, world, status, [*world_events(world, status)])
     for kind in ("Validator", "MembershipKey"):
-        for member in members_of(name, await context.kube.find(kind, namespace)):
+        for member in resources_of(name, await context.kube.find(kind, namespace)):
             if uid_of(member) in context.refreshed:
                 continue  # it is not outdated, and the next retry would only change it back
             status = outdated_status(member, reasons.RECONCILE_FAILED, message, now_ms=context.now_ms())
             try:
-                await _write(context, member, status)
+                await _write_status(context, member, status)
             except KubernetesError as error:
                 # This may be the very write at which the reconcile fails. The other resources must still be marked.
                 log.warning("cannot mark the status of %s %s as outdated: %s", kind, name_of(member), error)
@@ -187,7 +189,7 @@ PROBLEM = "agentworld.dev/problem"
 """The annotation that says what is wrong with a World and what to do."""
 
 
-async def _say_first(context: Context, world: Object, status: Mapping[str, Any]) -> None:
+async def _write_problem_annotation(context: Context, world: Object, status: Mapping[str, Any]) -> None:
     """Keeps in an annotation why a World is Degraded or invalid.
 
     ``kubectl describe`` begins with annotations, while conditions come after the whole spec. It cuts long lines off.
@@ -206,7 +208,7 @@ async def _say_first(context: Context, world: Object, status: Mapping[str, Any])
             raise
 
 
-async def _write(
+async def _write_status(
     context: Context, stored: Object, status: Mapping[str, Any], changes: Sequence[EventRecord] = ()
 ) -> bool:
     """Patches the status where it differs from what we gave it, and tells what changes with it; returns whether it did.
@@ -226,5 +228,5 @@ async def _write(
     else:
         context.reported.remember(answer, status)
     for happened in changes:
-        await post(context, stored, happened)
+        await post_event(context, stored, happened)
     return True

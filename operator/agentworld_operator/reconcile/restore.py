@@ -19,10 +19,10 @@ from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan import files
 from agentworld_operator.plan.keys import SPEC_GENERATION
-from agentworld_operator.reconcile.adoption import Succession
+from agentworld_operator.reconcile.adoption import AdoptionResult
 from agentworld_operator.reconcile.backend import key_id_in
-from agentworld_operator.reconcile.bucket import read_copy
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.bucket import read_restore_point
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
     REACHED_HEIGHT,
     RESTORED_FROM,
@@ -36,72 +36,76 @@ from agentworld_operator.resources.objects import (
 log = logging.getLogger(__name__)
 
 
-async def take_restored(here: Pass) -> Succession:
+async def restore_world(here: WorldScope) -> AdoptionResult:
     """Lets a World begin with a copy, if it asks for one or has been brought one; its nodes take the blocks."""
     world, kube = here.world, here.context.kube
     given = here.applier.live("Secret", handoff_secret_name(world.name))
     if given is not None:
-        return await _take_up(here, given)
+        return await _restore_from_handoff(here, given)
     if here.has_begun or world.spec.restore is None or world.spec.paused:
-        return Succession()
+        return AdoptionResult()
     try:
-        found = await read_copy(kube, here.topology, now_ms=here.now_ms)
-        made = await _make_members(here, found)
+        found = await read_restore_point(kube, here.topology, now_ms=here.now_ms)
+        made = await _create_missing_resources(here, found)
     except KubernetesError:
         raise
     except AgentWorldError as error:
-        return Succession(obstacle=(reasons.NOT_RESTORED, f"nothing is made before the copy can be used: {error}"))
+        return AdoptionResult(obstacle=(reasons.NOT_RESTORED, f"nothing is made before the copy can be used: {error}"))
     if made:
-        return Succession(obstacle=(reasons.STARTING, f"made again from the bucket: {', '.join(made)}"))
+        return AdoptionResult(obstacle=(reasons.STARTING, f"made again from the bucket: {', '.join(made)}"))
     if found.renewal is not None:
         # Others would be made if this operator were killed before the genesis is there, so they are kept first.
         secret = found.manifest(world.name)
         await kube.create({**secret, "metadata": {**secret["metadata"], "namespace": world.metadata.namespace}})
-        return Succession(obstacle=(reasons.STARTING, "the validators get new keys"))
-    return await _begin(here, found)
+        return AdoptionResult(obstacle=(reasons.STARTING, "the validators get new keys"))
+    return await _initialize(here, found)
 
 
-async def _take_up(here: Pass, given: Object) -> Succession:
+async def _restore_from_handoff(here: WorldScope, given: Object) -> AdoptionResult:
     """Takes up what `agentworld restore` has brought; the Secret is deleted then, as keys must not stay in it."""
     world, begun = here.world, here.has_begun
     try:
         found = RestoreHandoff.read(data_of(given))
     except AgentWorldError as error:
-        return Succession() if begun else _refused(world.name, str(error))
+        return AdoptionResult() if begun else _reject_handoff(world.name, str(error))
     if begun:
         stored = here.genesis
         if stored is None:
-            return Succession()
+            return AdoptionResult()
         if data_of(stored, "binaryData").get(files.GENESIS_FILE) == encode(found.genesis):
             await here.applier.remove(given)
-            return Succession()
+            return AdoptionResult()
         says = "is not taken up: this World had begun anew before it came, and is another. To go on with the restored"
         says += " one, apply what `agentworld restore --manifests` prints in another namespace"
-        return Succession(ignored=f"Secret {name_of(given)} {says}")
+        return AdoptionResult(ignored=f"Secret {name_of(given)} {says}")
     if found.genesis.world_id != world.spec.world_id:
-        return _refused(world.name, f"it is of the world {found.genesis.world_id}: give the World that spec.worldId")
+        return _reject_handoff(
+            world.name, f"it is of the world {found.genesis.world_id}: give the World that spec.worldId"
+        )
     if found.past is None and found.renewal is None and world.spec.restore and world.spec.restore.from_:
         past = RestoreSpec(from_=world.spec.restore.from_, height=found.height)
         found = dataclasses.replace(found, past=past)
     if found.past is None and world.spec.storage.object_store is None:
-        return _refused(world.name, "the World names no bucket in spec.storage.objectStore, where its blocks are")
-    result = await _begin(here, found)
+        return _reject_handoff(
+            world.name, "the World names no bucket in spec.storage.objectStore, where its blocks are"
+        )
+    result = await _initialize(here, found)
     if result.adopted:
         await here.applier.remove(given)
     return result
 
 
-async def _begin(here: Pass, found: RestoreHandoff) -> Succession:
+async def _initialize(here: WorldScope, found: RestoreHandoff) -> AdoptionResult:
     """Makes the keys and the genesis of a restored world.
 
     The genesis comes last, so that an operator which is killed goes on here.
     """
     world, applier = here.world, here.applier
     await applier.set_owners(retain=world.spec.deletion_policy == "Retain")
-    if wrong := await _make_keys(here, found):
+    if wrong := await _create_keys(here, found):
         says = f"there are other keys in {listing(wrong)}, made before this one was asked for"
         says += "; keep a copy of these Secrets elsewhere, then delete them"
-        return Succession(obstacle=(reasons.NOT_RESTORED, says))
+        return AdoptionResult(obstacle=(reasons.NOT_RESTORED, says))
     genesis = files.genesis_config_map(world.metadata, encode(found.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(found.height)
     if found.past is not None:
@@ -109,20 +113,20 @@ async def _begin(here: Pass, found: RestoreHandoff) -> Succession:
     if found.renewal is not None:
         await applier.create(files.rekey_config_map(world.metadata, found.renewal, after=found.height))
     if await applier.create(genesis) is None:
-        return Succession(obstacle=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
+        return AdoptionResult(obstacle=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
     log.info("World %s/%s is restored at block %d", world.metadata.namespace, world.name, found.height)
     says = f"goes on from its bucket, at block {found.height}. Its genesis is {content_id(encode(found.genesis))}"
     if not (world.spec.restore and world.spec.restore.genesis_hash):
         says += ": compare that with the one that you know, as spec.restore.genesisHash names none"
-    return Succession(adopted=says)
+    return AdoptionResult(adopted=says)
 
 
-def _refused(world: str, why: str) -> Succession:
+def _reject_handoff(world: str, why: str) -> AdoptionResult:
     says = f"Secret {handoff_secret_name(world)} cannot be used: {why}"
-    return Succession(obstacle=(reasons.FORMER_WORLD, says))
+    return AdoptionResult(obstacle=(reasons.FORMER_WORLD, says))
 
 
-async def _make_members(here: Pass, found: RestoreHandoff) -> list[str]:
+async def _create_missing_resources(here: WorldScope, found: RestoreHandoff) -> list[str]:
     """Makes the Validators and MembershipKeys that people had made, and have not applied again; returns them.
 
     The Secrets that Validators name for their identities come before them.
@@ -140,7 +144,7 @@ async def _make_members(here: Pass, found: RestoreHandoff) -> list[str]:
     return made
 
 
-async def _make_keys(here: Pass, found: RestoreHandoff) -> list[str]:
+async def _create_keys(here: WorldScope, found: RestoreHandoff) -> list[str]:
     """Makes the Secrets with keys and identities, and the ConfigMap of what governance has signed.
 
     Returns the Secrets that have other keys already.

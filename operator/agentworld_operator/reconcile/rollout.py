@@ -21,8 +21,8 @@ from agentworld_operator.plan.pod_state import (
     replaces_in_place,
 )
 from agentworld_operator.plan.pods import Image, follower_deployment, follower_hash, image_of, template_hash
-from agentworld_operator.reconcile.canary import canary_trouble, remove_canaries, try_canary
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.canary import delete_canaries, explain_canary_failure, run_canary
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
     COMPONENT_LABEL,
@@ -35,17 +35,17 @@ from agentworld_operator.resources.objects import (
 )
 from agentworld_operator.resources.status import milliseconds_of
 
-LATER_MS = 10_000
+RECHECK_MS = 10_000
 """Until the next look, where nothing tells when a wait is over."""
 
-TURN_LATER_MS = 60_000
+TURN_RECHECK_MS = 60_000
 """The same for a World that waits for its turn, as a hundred of them may do for hours."""
 
 CHANGED, KEPT, LATE = "changed", "kept from an edit", "kept from another default image"
 """What a pass has done about the Deployment of gateways or observers that is to change."""
 
 
-def next_deployment(here: Pass, kind: str) -> tuple[Object, str]:
+def next_deployment(here: WorldScope, kind: str) -> tuple[Object, str]:
     """Returns the Deployment of the gateways or observers, and what that does about a change, empty without one.
 
     An edit of the World is followed at once. Another default image, which comes with a new chart, waits for the World's
@@ -79,24 +79,24 @@ def next_deployment(here: Pass, kind: str) -> tuple[Object, str]:
     return desired, KEPT if is_edited else LATE if is_late else ""
 
 
-async def roll(here: Pass, facts: WorldFacts) -> WorldFacts:
+async def advance_rollout(here: WorldScope, facts: WorldFacts) -> WorldFacts:
     """Replaces the next validator, if one may be; returns the facts with what the roll is about, and waits for."""
     step = _next(here, facts)
     is_under_way = step is not None and not step.held
-    await remove_canaries(here, but=facts.outdated if is_under_way else ())
+    await delete_canaries(here, but=facts.outdated if is_under_way else ())
     if step is not None and step.replace and (pod := here.applier.our("Pod", step.replace)):
         node = here.validators[step.replace]
         data_format = facts.statuses[node.name].data_format if node.name in facts.statuses else 0
-        waits = await try_canary(here, node, pod, needed=_is_needed(facts, node), data_format=data_format)
+        waits = await run_canary(here, node, pod, needed=_is_needed(facts, node), data_format=data_format)
         if waits:
-            step = RollStep(waits=f"{node.name} {waits}", until_ms=here.now_ms + LATER_MS)
+            step = RollStep(waits=f"{node.name} {waits}", until_ms=here.now_ms + RECHECK_MS)
         elif others := _wait_for_parties(facts, node):
             step = others
         elif _is_late(here, node.name) and not here.context.turns.resume(_key(here), now_ms=here.now_ms):
-            step = RollStep(held=True, waits=_describe_turns(here), until_ms=here.now_ms + TURN_LATER_MS)
+            step = RollStep(held=True, waits=_describe_turns(here), until_ms=here.now_ms + TURN_RECHECK_MS)
         else:
             await here.applier.remove(pod)
-            await remove_canaries(here, but=[name for name in facts.outdated if name != node.name])
+            await delete_canaries(here, but=[name for name in facts.outdated if name != node.name])
     outdated = (*_deployments(facts, KEPT), *_deployments(facts, LATE), *facts.outdated)
     if _hold(here) is None:
         image_fails = _does_default_image_fail(here, facts)
@@ -111,7 +111,7 @@ def _wait_for_parties(facts: WorldFacts, node: NodePlan) -> RollStep | None:
     return wait_for_others(facts.directory, node.node_id, present=facts.present, now_ms=facts.now_ms)
 
 
-def _next(here: Pass, facts: WorldFacts) -> RollStep | None:
+def _next(here: WorldScope, facts: WorldFacts) -> RollStep | None:
     """Returns what may be done now: the next validator to replace, or what the roll waits for."""
     strategy, hold = here.world.spec.update_strategy, _hold(here)
     kept, others = _deployments(facts, KEPT), _deployments(facts, LATE)
@@ -130,29 +130,29 @@ def _next(here: Pass, facts: WorldFacts) -> RollStep | None:
     if step is None and hold is not None and (kept or others):
         step = hold
     if step is None and (turn or followers):
-        later_ms = TURN_LATER_MS if turn else LATER_MS
+        later_ms = TURN_RECHECK_MS if turn else RECHECK_MS
         step = RollStep(held=bool(turn), waits=turn or followers, until_ms=here.now_ms + later_ms)
     if step is None or (step.held and not followers):
         if not any(node.lacks for node in nodes):
             here.context.turns.end(_key(here))
         return step
-    return step if step.replace else dataclasses.replace(step, until_ms=here.now_ms + LATER_MS)
+    return step if step.replace else dataclasses.replace(step, until_ms=here.now_ms + RECHECK_MS)
 
 
 def _deployments(facts: WorldFacts, change: str) -> list[str]:
     return [name for name, found in facts.deployments.items() if found == change]
 
 
-def _key(here: Pass) -> str:
+def _key(here: WorldScope) -> str:
     """Returns what a World is called among those that take turns."""
     return f"{here.world.metadata.namespace}/{here.world.name}"
 
 
-def _hold(here: Pass) -> RollStep | None:
+def _hold(here: WorldScope) -> RollStep | None:
     return hold_of(here.world.spec.update_strategy, now_ms=here.now_ms)
 
 
-def _wait_for_turn(here: Pass, nodes: Sequence[RollNode]) -> str:
+def _wait_for_turn(here: WorldScope, nodes: Sequence[RollNode]) -> str:
     """Takes a turn for another default image; returns what that waits for, empty once it is this World's turn."""
     turns, key = here.context.turns, _key(here)
     away = next((node for node in nodes if node.lacks and not node.outdated), None)
@@ -163,7 +163,7 @@ def _wait_for_turn(here: Pass, nodes: Sequence[RollNode]) -> str:
     return _describe_turns(here)
 
 
-def _describe_turns(here: Pass) -> str:
+def _describe_turns(here: WorldScope) -> str:
     """Return which rollouts of other Worlds this World waits for, and which of them are stuck."""
     turns = here.context.turns
     ahead = turns.ahead_of(_key(here), now_ms=here.now_ms)
@@ -176,7 +176,7 @@ def _describe_turns(here: Pass) -> str:
     return message
 
 
-def _does_default_image_fail(here: Pass, facts: WorldFacts) -> bool:
+def _does_default_image_fail(here: WorldScope, facts: WorldFacts) -> bool:
     """Return whether a pod with the default image fails in a way that the image may have caused.
 
     A pod that was refused, or was never scheduled, says nothing about its image.
@@ -197,7 +197,7 @@ def _does_default_image_fail(here: Pass, facts: WorldFacts) -> bool:
     return False
 
 
-def _is_late(here: Pass, name: str) -> bool:
+def _is_late(here: WorldScope, name: str) -> bool:
     """True when nothing but the default image has changed since the pod of a validator was made."""
     pod, node = here.applier.our("Pod", name), here.validators[name]
     if pod is None or annotation(pod, TEMPLATE_HASH) == template_hash(here.topology, node, here.context.settings.image):
@@ -205,7 +205,7 @@ def _is_late(here: Pass, name: str) -> bool:
     return annotation(pod, TEMPLATE_HASH) == template_hash(here.topology, node, Image(reference=image_of(pod)))
 
 
-def _rolling(here: Pass, facts: WorldFacts, *, coming: Sequence[str]) -> str:
+def _rolling(here: WorldScope, facts: WorldFacts, *, coming: Sequence[str]) -> str:
     """Returns which followers are being replaced; that one finds no place says nothing about validators."""
     rolling = []
     for kind, pods in (("gateway", facts.gateways), ("observer", facts.observers)):
@@ -218,19 +218,19 @@ def _rolling(here: Pass, facts: WorldFacts, *, coming: Sequence[str]) -> str:
     return f"being replaced: {listing(rolling)}" if rolling else ""
 
 
-def _node(here: Pass, facts: WorldFacts, node: NodePlan) -> RollNode:
+def _node(here: WorldScope, facts: WorldFacts, node: NodePlan) -> RollNode:
     return RollNode(
         name=node.name,
         outdated=facts.pod(node.name).exists and node.name in facts.outdated and not node.leaving,
         writes=facts.writer[0] == node.node_id,
         lacks=next(_lacks(facts, node), ""),
         votes=facts.can_vote(node),
-        keep=_why_to_keep(facts, node) or _what_goes_with(here, facts, node) or canary_trouble(here, node),
+        keep=_why_to_keep(facts, node) or _what_goes_with(here, facts, node) or explain_canary_failure(here, node),
         strangers=_strangers(facts, node),
     )
 
 
-def _what_goes_with(here: Pass, facts: WorldFacts, node: NodePlan) -> str:
+def _what_goes_with(here: WorldScope, facts: WorldFacts, node: NodePlan) -> str:
     """Returns what would be lost with a pod that alone keeps Kubernetes from deleting its volume."""
     pod = here.applier.our("Pod", node.name)
     claim = claim_of(pod) if pod is not None else ""

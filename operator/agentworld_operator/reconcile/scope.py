@@ -17,18 +17,18 @@ from agentworld_core.planning.node_config import Renewal
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_operator.plan import files
 from agentworld_operator.reconcile.apply import Applier
-from agentworld_operator.reconcile.backend import KubernetesHome
-from agentworld_operator.reconcile.context import Context, Snapshot
+from agentworld_operator.reconcile.backend import KubernetesBackend
+from agentworld_operator.reconcile.context import ApiSnapshot, Context
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import REACHED_HEIGHT, RESTORED_FROM, Object, annotation
 
 
 @dataclass(kw_only=True)
-class Pass:
+class WorldScope:
     """What one reconcile of one World has in hand; its steps take this, and return what they have found."""
 
     context: Context
-    snapshot: Snapshot
+    snapshot: ApiSnapshot
     applier: Applier
     topology: Topology
     now_ms: int
@@ -36,9 +36,9 @@ class Pass:
     """When to look again although nothing may tell us to."""
 
     @functools.cached_property
-    def home(self) -> KubernetesHome:
+    def home(self) -> KubernetesBackend:
         """Keys and nodes of the world, read when they are first needed: what was left for it is taken up before."""
-        return KubernetesHome(self.context, self.applier, self.topology)
+        return KubernetesBackend(self.context, self.applier, self.topology)
 
     @property
     def world(self) -> World:

@@ -13,14 +13,14 @@ from agentworld_operator.plan import services
 from agentworld_operator.plan.files import GENESIS_FILE
 from agentworld_operator.plan.pod_state import read_pod_state
 from agentworld_operator.plan.pods import genesis_pod
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import TEMPLATE_HASH, annotation, name_of
 
 log = logging.getLogger(__name__)
 
 
-def check_party(here: Pass, genesis: Genesis) -> None:
+def check_pinned_genesis(here: WorldScope, genesis: Genesis) -> None:
     """Raises unless a party has pinned this genesis; a World that is no party has none of a shared world."""
     spec = here.world.spec
     if spec.join is None:
@@ -32,7 +32,7 @@ def check_party(here: Pass, genesis: Genesis) -> None:
         check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
 
 
-async def find_genesis(here: Pass) -> Genesis | str:
+async def obtain_shared_genesis(here: WorldScope) -> Genesis | str:
     """Makes what a party needs before it begins; returns its genesis, or what a person does so that it comes."""
     world, applier, join = here.world, here.applier, here.world.spec.join
     assert join is not None
@@ -49,14 +49,17 @@ async def find_genesis(here: Pass) -> Genesis | str:
         says = f"send the card to the other parties: kubectl get aw {place} -o jsonpath='{{.status.card}}'"
         found = f"{says} # then set spec.join.genesisHash and spec.join.peers, as `agentworld invite` prints them"
     else:
-        found = _handed_in(here) or f"name a node of the world in spec.join.peers to get the genesis from, or {hand_in}"
+        found = (
+            _read_submitted_genesis(here)
+            or f"name a node of the world in spec.join.peers to get the genesis from, or {hand_in}"
+        )
         if isinstance(found, str) and join.peers and not world.spec.hibernated:
-            return await _from_peers(here)
-    await end_search(here)
+            return await _fetch_from_peers(here)
+    await delete_genesis_pod(here)
     return found
 
 
-def _handed_in(here: Pass) -> Genesis | str:
+def _read_submitted_genesis(here: WorldScope) -> Genesis | str:
     """Returns the genesis that lies where documents wait, or why it does not count; empty where there is none."""
     data = here.home.unsigned().get(GENESIS_FILE)
     if data is None:
@@ -65,14 +68,14 @@ def _handed_in(here: Pass) -> Genesis | str:
         document = read_draft(data, file=GENESIS_FILE).document
         if not isinstance(document, Genesis):
             raise InvalidField("is no genesis")
-        check_party(here, document)
+        check_pinned_genesis(here, document)
     except AgentWorldError as error:
         says = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(here.world.name)} does not count: {error}"
         return f"{says}. Hand in the one that all have signed, or name a node of the world in spec.join.peers"
     return document
 
 
-async def _from_peers(here: Pass) -> Genesis | str:
+async def _fetch_from_peers(here: WorldScope) -> Genesis | str:
     """Returns the genesis that an observer has fetched: the operator itself does not speak to peers."""
     applier, settings = here.applier, here.context.settings
     desired = genesis_pod(here.topology, settings.image)
@@ -93,14 +96,14 @@ async def _from_peers(here: Pass) -> Genesis | str:
             log.debug("pod %s has no genesis yet: %s", name, error)
             return says
         try:
-            check_party(here, found)
+            check_pinned_genesis(here, found)
         except AgentWorldError as error:
             return f"the genesis of spec.join.peers does not count: {error}"
         return found
     return says
 
 
-async def end_search(here: Pass) -> None:
+async def delete_genesis_pod(here: WorldScope) -> None:
     """Takes away what has fetched the genesis."""
     for kind in ("Pod", "NetworkPolicy"):
         if live := here.applier.our(kind, objects.genesis_pod(here.world.name)):

@@ -21,23 +21,23 @@ from agentworld_core.membership.directory import check_threshold, find_member
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_operator.plan.facts import WorldFacts, holder_of
-from agentworld_operator.reconcile.events import NORMAL, WARNING, tell
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.events import NORMAL, WARNING, post_world_event
+from agentworld_operator.reconcile.scope import WorldScope
 
 log = logging.getLogger(__name__)
 
-VALID_MS = 60_000
+TRANSFER_VALIDITY_MS = 60_000
 """How long a signed transfer may be carried out, by the nodes' clocks."""
 
-ANSWER_SECONDS = 20
+REQUEST_TIMEOUT_SECONDS = 20
 """Longer than a node takes at most to carry a transfer out, or to give it up."""
 
-_PASSING = "state_mismatch"
+_TRANSIENT_ERROR_CODE = "state_mismatch"
 """The refusal because the lease has moved, or has no holder, at this moment."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Transfer:
+class TransferResult:
     """Where a transfer is: ``waits`` says for what, ``done`` what came of it; ``asked`` to ask a node again soon."""
 
     waits: str = ""
@@ -49,15 +49,15 @@ class _Refused(Exception):
     """The lease stays where it is; the message says why."""
 
 
-async def drive_transfer(here: Pass, facts: WorldFacts) -> Transfer:
+async def reconcile_transfer(here: WorldScope, facts: WorldFacts) -> TransferResult:
     """Carries out the transfer that the World asks for."""
     raw_world = here.snapshot.raw_world
     asked = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
     if asked is None:
-        return Transfer()
+        return TransferResult()
     wanted = str(asked).strip()
     try:
-        transfer = await _hand_over(here, facts, wanted)
+        transfer = await _request_transfer(here, facts, wanted)
     except _Refused as why:
         reason, kind = reasons.TRANSFER_REFUSED, WARNING
         says = f"the writer lease does not go to {wanted or 'anybody'}: {why}. The annotation is removed"
@@ -66,27 +66,27 @@ async def drive_transfer(here: Pass, facts: WorldFacts) -> Transfer:
             return transfer
         reason, says, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
     log.info("transfer of the writer of %s to %s: %s", here.world.name, wanted, says)
-    await tell(here, reason, says, kind=kind)
+    await post_world_event(here, reason, says, kind=kind)
     await here.applier.remove_annotation(raw_world, TRANSFER_TO)
-    return Transfer()
+    return TransferResult()
 
 
-async def _hand_over(here: Pass, facts: WorldFacts, wanted: str) -> Transfer:
+async def _request_transfer(here: WorldScope, facts: WorldFacts, wanted: str) -> TransferResult:
     """Signs the transfer and has the holder carry it out, or else one other node, which may know better who writes."""
     if here.topology.party:
         raise _Refused("a shared world has no writer, its members propose in turn")
-    target, directory = _target(here, wanted), facts.directory
+    target, directory = _resolve_target(here, wanted), facts.directory
     if directory is None:
-        return Transfer(waits=f"the writer lease is to go to {target}: no node answers")
+        return TransferResult(waits=f"the writer lease is to go to {target}: no node answers")
     if find_member(directory, target) is None:
         raise _Refused(f"{target} is not among the validators that vote")
     holder, term = holder_of(here.lease)
     if holder == target:
-        return Transfer(done=f"{target} writes, in term {term}")
+        return TransferResult(done=f"{target} writes, in term {term}")
     if find_member(directory, holder) is None:
         says = f"the Lease names {holder}, which is no validator" if holder else "no validator holds the Lease"
-        return Transfer(waits=f"the writer lease is to go to {target}: {says}")
-    expires = here.context.now_ms() + VALID_MS
+        return TransferResult(waits=f"the writer lease is to go to {target}: {says}")
+    expires = here.context.now_ms() + TRANSFER_VALIDITY_MS
     unsigned = WriterTransfer(
         world_id=directory.world_id, target_id=target, term=term, expires_at_ms=expires, signatures=()
     )
@@ -100,19 +100,19 @@ async def _hand_over(here: Pass, facts: WorldFacts, wanted: str) -> Transfer:
     waits = f"the writer lease is to go from {holder} to {target}"
     for name in sorted(facts.statuses, key=lambda name: (facts.statuses[name].node_id != holder, name))[:2]:
         try:
-            await here.home.client(name, request_timeout=ANSWER_SECONDS).transfer_writer(signed)
+            await here.home.client(name, request_timeout=REQUEST_TIMEOUT_SECONDS).transfer_writer(signed)
         except GatewayUnreachable as error:
             log.info("transfer of the writer of %s to %s: %s", directory.world_id, target, error)
         except GatewayError as error:
-            if error.code != _PASSING:
+            if error.code != _TRANSIENT_ERROR_CODE:
                 raise _Refused(error.message) from error
-            return Transfer(waits=f"{waits}: {error.message}", asked=True)
+            return TransferResult(waits=f"{waits}: {error.message}", asked=True)
         else:
-            return Transfer(done=f"{target} writes instead of {holder}, in term {term + 1}, as the World asked")
-    return Transfer(waits=f"{waits}: no node that could do it answers", asked=True)
+            return TransferResult(done=f"{target} writes instead of {holder}, in term {term + 1}, as the World asked")
+    return TransferResult(waits=f"{waits}: no node that could do it answers", asked=True)
 
 
-def _target(here: Pass, wanted: str) -> str:
+def _resolve_target(here: WorldScope, wanted: str) -> str:
     """Returns the id of the validator that is named, by its resource or by its id."""
     by_name = {name: node.node_id for name, node in here.validators.items()}
     if wanted in by_name:

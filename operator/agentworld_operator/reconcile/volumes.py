@@ -15,7 +15,7 @@ from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.pod_state import claim_of, stranded_since_ms
 from agentworld_operator.plan.pods import volume_claim
 from agentworld_operator.plan.volumes import Growth, describe_pending_resize, plan_growth
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import (
     CHOSEN_CLASS,
     SELECTED_NODE,
@@ -33,23 +33,23 @@ from agentworld_operator.resources.status import milliseconds_of
 
 log = logging.getLogger(__name__)
 
-GIVE_UP_MS = 300_000
+ABANDON_AFTER_MS = 300_000
 """How long a machine may be away or take no pods before a validator leaves its volume there; a reboot takes less."""
 
 
-TRY_AGAIN_MS = 300_000
+GROWTH_RETRY_MS = 300_000
 """When a volume that could not grow is looked at again: nothing tells us what a person has changed about its class."""
 
 RESIZE_DEADLINE = "agentworld.dev/resize-deadline"
 """On a claim: the deadline of its pending resize, which thus survives a restart of the operator."""
 
-_OTHER_CLASS = (
+_STORAGE_CLASS_ADVICE = (
     'docs/kubernetes.md, "Size and place pods", says how a world moves to a storage class that allows expansion'
 )
 
 
 @dataclass(frozen=True, kw_only=True)
-class Volume:
+class VolumeResult:
     """What came of a validator's volume; all is empty where there is nothing to say."""
 
     claim: str = ""
@@ -60,7 +60,9 @@ class Volume:
     """The reason and message for Degraded, if the volume is nearly full or stuck."""
 
 
-async def ensure_volume(here: Pass, node: NodePlan, status: NodeStatus | None, *, others_have_all: bool) -> Volume:
+async def ensure_volume(
+    here: WorldScope, node: NodePlan, status: NodeStatus | None, *, others_have_all: bool
+) -> VolumeResult:
     """Makes the volume of a validator unless it has one, grows and labels it, or gives it up.
 
     A volume that a former World of this name left behind is never mounted: it keeps its name, ours gets another.
@@ -68,28 +70,28 @@ async def ensure_volume(here: Pass, node: NodePlan, status: NodeStatus | None, *
     for name, claim in sorted(here.applier.ours("PersistentVolumeClaim").items()):
         if label(claim, VALIDATOR_LABEL) == node.name:
             if is_deleting(claim):
-                return Volume(problem=_check_deletion(here, node, claim))
-            if await _replace_unmade(here, node, claim):
-                return Volume()
+                return VolumeResult(problem=_check_deletion(here, node, claim))
+            if await _delete_if_unbound_and_outdated(here, node, claim):
+                return VolumeResult()
             if others_have_all and await _give_up(here, node, claim):
-                return Volume(given_up=name)
+                return VolumeResult(given_up=name)
             growth = await _grow(here, node, claim, status)
-            await _label(here, node, claim)
-            return Volume(claim=name, problem=await _check_growth(here, node, name, growth))
+            await _sync_metadata(here, node, claim)
+            return VolumeResult(claim=name, problem=await _check_growth(here, node, name, growth))
     taken = here.applier.live("PersistentVolumeClaim", node.name) is not None
     name = f"{node.name}-{here.world.metadata.uid[:8]}" if taken else node.name
     stored = await here.applier.create(volume_claim(here.topology, node, name=name))
-    return Volume(claim=name if stored is not None else "")
+    return VolumeResult(claim=name if stored is not None else "")
 
 
-def place_of(here: Pass, pod: Object | None) -> str:
+def selected_node_of(here: WorldScope, pod: Object | None) -> str:
     """Returns the Kubernetes node for which the volume of a pod was made, empty where nothing tells it."""
     claim = here.applier.live("PersistentVolumeClaim", claim_of(pod)) if pod is not None else None
     place = annotation(claim, SELECTED_NODE) if claim is not None else ""
     return place if is_name(place) else ""
 
 
-async def _replace_unmade(here: Pass, node: NodePlan, claim: Object) -> bool:
+async def _delete_if_unbound_and_outdated(here: WorldScope, node: NodePlan, claim: Object) -> bool:
     """Takes away a claim that never got a volume and would be made another way by now, with the pod that waits."""
     if claim["spec"].get("volumeName") or (claim.get("status") or {}).get("phase") != "Pending":
         return False
@@ -109,28 +111,28 @@ async def _replace_unmade(here: Pass, node: NodePlan, claim: Object) -> bool:
     return True
 
 
-async def _grow(here: Pass, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:
+async def _grow(here: WorldScope, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:
     """Asks for a larger volume when the template does, or when it is nearly full and may grow; returns what hinders it.
 
     Whether it can is up to its storage class: the API server refuses the patch where that allows no expansion.
     """
     storage = here.topology.validator(node.name).spec.storage
     if bytes_of(storage.size) > bytes_of(requested_storage(claim) or storage.size):
-        await here.applier.try_patch(claim, _request(storage.size))
+        await here.applier.try_patch(claim, _resize_patch(storage.size))
         return Growth()
     growth = plan_growth(storage, claim, status)
     if growth.request:
         log.info("the volume of %s is nearly full; it asks for %s", node.name, growth.request)
         try:
-            await here.applier.patch(claim, _request(growth.request))
+            await here.applier.patch(claim, _resize_patch(growth.request))
         except KubernetesError as error:
             if not error.is_verdict:
                 raise
-            return Growth(hindered=f"may not grow: {error.message}. {_OTHER_CLASS}")
+            return Growth(hindered=f"may not grow: {error.message}. {_STORAGE_CLASS_ADVICE}")
     return growth
 
 
-async def _check_growth(here: Pass, node: NodePlan, claim_name: str, growth: Growth) -> tuple[str, str] | None:
+async def _check_growth(here: WorldScope, node: NodePlan, claim_name: str, growth: Growth) -> tuple[str, str] | None:
     """Return the reason and message if a volume is nearly full and cannot grow, or if its resize is overdue."""
     claim = here.applier.children["PersistentVolumeClaim"][claim_name]
     pending = describe_pending_resize(claim)
@@ -141,15 +143,15 @@ async def _check_growth(here: Pass, node: NodePlan, claim_name: str, growth: Gro
         await here.applier.try_patch(claim, {"metadata": {"annotations": {RESIZE_DEADLINE: wanted or None}}})
     is_overdue = bool(pending) and _is_overdue(here, deadline_ms)
     if growth.hindered and (is_overdue or not growth.may_resolve):
-        here.due_ms.append(here.now_ms + TRY_AGAIN_MS)
+        here.due_ms.append(here.now_ms + GROWTH_RETRY_MS)
         return reasons.VOLUME_NEARLY_FULL, f"the volume of {node.name} is nearly full and {growth.hindered}"
     if is_overdue:
-        here.due_ms.append(here.now_ms + TRY_AGAIN_MS)
+        here.due_ms.append(here.now_ms + GROWTH_RETRY_MS)
         return reasons.VOLUME_STUCK, f"the volume of {node.name} {pending}"
     return None
 
 
-def _check_deletion(here: Pass, node: NodePlan, claim: Object) -> tuple[str, str] | None:
+def _check_deletion(here: WorldScope, node: NodePlan, claim: Object) -> tuple[str, str] | None:
     """Return the reason and message if the deletion of a claim is overdue."""
     if not _is_overdue(here, milliseconds_of(claim["metadata"].get("deletionTimestamp")) + STALLED_MS):
         return None
@@ -159,13 +161,13 @@ def _check_deletion(here: Pass, node: NodePlan, claim: Object) -> tuple[str, str
     )
 
 
-def _is_overdue(here: Pass, deadline_ms: int) -> bool:
+def _is_overdue(here: WorldScope, deadline_ms: int) -> bool:
     """Return whether a wait is past its deadline, and schedule a reconcile for the deadline."""
     here.due_ms.append(deadline_ms)
     return here.now_ms >= deadline_ms
 
 
-async def _label(here: Pass, node: NodePlan, claim: Object) -> None:
+async def _sync_metadata(here: WorldScope, node: NodePlan, claim: Object) -> None:
     """Gives a volume the labels and annotations of the template, and takes back those that are no longer in it."""
     storage = here.topology.validator(node.name).spec.storage
     patch: dict[str, dict[str, str | None]] = {"labels": {}, "annotations": {}}
@@ -180,7 +182,7 @@ async def _label(here: Pass, node: NodePlan, claim: Object) -> None:
         await here.applier.try_patch(claim, {"metadata": patch})
 
 
-async def _give_up(here: Pass, node: NodePlan, claim: Object) -> bool:
+async def _give_up(here: WorldScope, node: NodePlan, claim: Object) -> bool:
     """Takes away a claim whose volume is on a machine that does not take the pod, and the pod with it.
 
     The validator begins elsewhere with an empty volume. It votes again once it has what the others have.
@@ -189,13 +191,13 @@ async def _give_up(here: Pass, node: NodePlan, claim: Object) -> bool:
     since_ms = None if pod is None else stranded_since_ms(pod)
     if pod is None or since_ms is None:
         return False
-    if here.now_ms < since_ms + GIVE_UP_MS:
-        here.due_ms.append(since_ms + GIVE_UP_MS)
+    if here.now_ms < since_ms + ABANDON_AFTER_MS:
+        here.due_ms.append(since_ms + ABANDON_AFTER_MS)
         return False
     await here.applier.remove(pod)
     await here.applier.remove(claim)
     return True
 
 
-def _request(size: str) -> Object:
+def _resize_patch(size: str) -> Object:
     return {"spec": {"resources": {"requests": {"storage": size}}}}

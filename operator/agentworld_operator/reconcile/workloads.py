@@ -19,12 +19,17 @@ from agentworld_operator.plan.facts import WorldFacts, implied_manifest
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.sinks import Sinks
-from agentworld_operator.reconcile.backend import folder_revision
-from agentworld_operator.reconcile.cleanup import end_requests, orphans, release, remove_departed
-from agentworld_operator.reconcile.events import WARNING, tell
-from agentworld_operator.reconcile.key_backup import sealed_keys
+from agentworld_operator.reconcile.backend import key_dir_revision
+from agentworld_operator.reconcile.cleanup import (
+    clear_force_annotations,
+    delete_departed_validators,
+    delete_unused_resources,
+    orphaned_pods,
+)
+from agentworld_operator.reconcile.events import WARNING, post_world_event
+from agentworld_operator.reconcile.key_backup import build_key_backup
 from agentworld_operator.reconcile.rollout import next_deployment
-from agentworld_operator.reconcile.scope import Pass
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.volumes import ensure_volume
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import (
@@ -37,13 +42,13 @@ from agentworld_operator.resources.objects import (
     name_of,
 )
 
-_PRUNED = ("Service", "ServiceAccount", "Role", "RoleBinding", "Lease", "PodDisruptionBudget", "NetworkPolicy")
+_PRUNED_KINDS = ("Service", "ServiceAccount", "Role", "RoleBinding", "Lease", "PodDisruptionBudget", "NetworkPolicy")
 
-START_MS = 60_000
+START_GRACE_MS = 60_000
 """How long a pod is left to start without a sign of trouble, although it would be made another way by now."""
 
 
-async def ensure_implied(here: Pass) -> list[str]:
+async def ensure_implied_resources(here: WorldScope) -> list[str]:
     """Makes the Validators and MembershipKeys that follow from the World.
 
     A MembershipKey that is made again continues at the generation of its keys: a person counts on from there.
@@ -63,7 +68,7 @@ async def ensure_implied(here: Pass) -> list[str]:
     return overruled
 
 
-async def make_cluster(here: Pass, facts: WorldFacts, sinks: Sinks) -> WorldFacts:
+async def ensure_workloads(here: WorldScope, facts: WorldFacts, sinks: Sinks) -> WorldFacts:
     """Makes all objects as they should be, and takes away those of nodes that left.
 
     Returns the facts with what has yet to follow a change.
@@ -71,17 +76,17 @@ async def make_cluster(here: Pass, facts: WorldFacts, sinks: Sinks) -> WorldFact
     # A lower height is noted once the status says it too: nodes then make blocks, and whoever took over from an
     # operator that was killed in between would think that those are lost again.
     if facts.reached >= min(here.noted_height, here.stored_height):
-        await _note_reached(here, facts)
-    await _ensure_shared(here, facts, sinks)
+        await _record_reached_height(here, facts)
+    await _ensure_shared_objects(here, facts, sinks)
     facts = await _ensure_nodes(here, facts)
     directory = facts.membership.in_force
-    departed = await remove_departed(here, directory) if directory is not None else []
-    await end_requests(here, facts, departed)
-    await release(here, directory)
+    departed = await delete_departed_validators(here, directory) if directory is not None else []
+    await clear_force_annotations(here, facts, departed)
+    await delete_unused_resources(here, directory)
     return facts
 
 
-async def _note_reached(here: Pass, facts: WorldFacts) -> None:
+async def _record_reached_height(here: WorldScope, facts: WorldFacts) -> None:
     """Notes on the genesis which height the world has had; whoever takes up the genesis learns it too.
 
     That matters to validators that start, so it is not written for each block, nor for each try to make a pod.
@@ -97,25 +102,25 @@ async def _note_reached(here: Pass, facts: WorldFacts) -> None:
         await here.applier.annotate(here.genesis, {REACHED_HEIGHT: str(height)})
 
 
-async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
+async def _ensure_shared_objects(here: WorldScope, facts: WorldFacts, sinks: Sinks) -> None:
     """Makes what all nodes share: configuration, Services, access, Leases, policies."""
     applier, topology, settings, membership = here.applier, here.topology, here.context.settings, facts.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
     before = (applier.our("ConfigMap", objects.node_config(here.world.name)) or {}).get("data") or {}
-    elsewhere = _elsewhere(facts, before.get(PEERS_FILE, "[]"))
+    elsewhere = _peers_of_other_parties(facts, before.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
         membership.peer_ids,
         peer_ports,
         reached=here.noted_height,
-        sealed=sealed_keys(here, genesis_hash=facts.genesis_hash),
+        sealed=build_key_backup(here, genesis_hash=facts.genesis_hash),
         restored=here.restored,
         renewal=here.renewal,
         elsewhere=elsewhere,
     )
     # Pods whose Validator was deleted run on until they have left, and their containers may start again.
-    leaving = orphans(here)
+    leaving = orphaned_pods(here)
     config["data"].update({f"{name}.json": before[f"{name}.json"] for name in leaving if f"{name}.json" in before})
     desired = [
         config,
@@ -147,7 +152,7 @@ async def _ensure_shared(here: Pass, facts: WorldFacts, sinks: Sinks) -> None:
     await _ensure_leases(here, facts, keep=desired)
 
 
-def _elsewhere(facts: WorldFacts, before: str) -> list[Object]:
+def _peers_of_other_parties(facts: WorldFacts, before: str) -> list[Object]:
     """Returns the peers at other parties; while no node knows the members, those of the list from before stay."""
     topology, directory = facts.topology, facts.membership.in_force
     if not topology.party or facts.genesis is None:
@@ -160,12 +165,12 @@ def _elsewhere(facts: WorldFacts, before: str) -> list[Object]:
     return rows
 
 
-async def _ensure_leases(here: Pass, facts: WorldFacts, *, keep: list[Object]) -> None:
+async def _ensure_leases(here: WorldScope, facts: WorldFacts, *, keep: list[Object]) -> None:
     """Makes the Leases, and takes away all else that nodes share and need no more.
 
     A writer's Lease that was deleted is made again with the last term that is known, so that terms only grow.
     """
-    applier, leaving = here.applier, orphans(here)
+    applier, leaving = here.applier, orphaned_pods(here)
     terms = [max(status.writer_term, status.head.term) for status in facts.statuses.values()]
     last_term, had_lease = max([*terms, facts.last_writer[1]]), here.lease is not None
     leases = services.leases(here.topology, last_term=last_term)
@@ -174,14 +179,14 @@ async def _ensure_leases(here: Pass, facts: WorldFacts, *, keep: list[Object]) -
     wanted = [(obj["kind"], name_of(obj)) for obj in (*keep, *leases)]
     kept = [*leaving, *(objects.redelivery_lease(here.world.name, name) for name in leaving)]
     kept += [objects.validator_service(name) for name in leaving]
-    for kind in _PRUNED:
+    for kind in _PRUNED_KINDS:
         await applier.remove_others(kind, [*kept, *(name for other, name in wanted if other == kind)])
     if last_term > 0 and not had_lease and here.lease is not None:
         says = f"Lease {name_of(here.lease)} was deleted and is made again; a validator takes it in a term above"
-        await tell(here, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
+        await post_world_event(here, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
 
 
-async def _ensure_nodes(here: Pass, facts: WorldFacts) -> WorldFacts:
+async def _ensure_nodes(here: WorldScope, facts: WorldFacts) -> WorldFacts:
     """Makes volumes and pods of the validators that should run, and the followers; adds what waits to the facts."""
     config = (here.applier.live("ConfigMap", objects.node_config(here.world.name)) or {}).get("data") or {}
     # The version of the Secret, not its content: whoever sees a pod could try to guess that.
@@ -201,7 +206,7 @@ async def _ensure_nodes(here: Pass, facts: WorldFacts) -> WorldFacts:
     for name, volume in volumes.items():
         if volume.given_up:
             says = f"{name} leaves its volume {volume.given_up}, which it cannot reach, and begins with an empty one"
-            await tell(here, reasons.VOLUME_GIVEN_UP, f"{says}: the others have all blocks", kind=WARNING)
+            await post_world_event(here, reasons.VOLUME_GIVEN_UP, f"{says}: the others have all blocks", kind=WARNING)
     # Who has another identity by now has to start again with it.
     identities = here.home.peer_ids
     reported = {name: status.peer_id for name, status in facts.statuses.items() if name in identities}
@@ -214,14 +219,14 @@ async def _ensure_nodes(here: Pass, facts: WorldFacts) -> WorldFacts:
     )
 
 
-async def _ensure_pod(here: Pass, node: NodePlan, *, claim: str, shared: str) -> bool:
+async def _ensure_pod(here: WorldScope, node: NodePlan, *, claim: str, shared: str) -> bool:
     """Makes the pod of a validator unless it has one; returns whether that was made before a change.
 
     A pod that runs is replaced by the roll alone. One that does not run has nothing to lose. ``shared`` stands for the
     files that all nodes mount.
     """
     applier, topology, image = here.applier, here.topology, here.context.settings.image
-    folder = folder_revision(applier.live("Secret", objects.key_dir_secret(node.name)))
+    folder = key_dir_revision(applier.live("Secret", objects.key_dir_secret(node.name)))
     revision = {MOUNTS_REVISION: f"{folder}.{shared}"}
     pod = applier.our("Pod", node.name)
     if pod is None:
@@ -237,7 +242,7 @@ async def _ensure_pod(here: Pass, node: NodePlan, *, claim: str, shared: str) ->
     is_outdated = annotation(pod, TEMPLATE_HASH) != template_hash(topology, node, image)
     # Its claim may have been given up, and the new one have another name.
     has_volume = applier.live("PersistentVolumeClaim", claim_of(pod)) is not None
-    if _has_no_future(pod, outdated=is_outdated or not has_volume, now_ms=here.now_ms):
+    if _is_dead_end(pod, outdated=is_outdated or not has_volume, now_ms=here.now_ms):
         await applier.remove(pod)
         return False
     # By this annotation it may leave at any price, also once its Validator is gone.
@@ -247,7 +252,7 @@ async def _ensure_pod(here: Pass, node: NodePlan, *, claim: str, shared: str) ->
     return is_outdated
 
 
-async def _ensure_followers(here: Pass, config: str) -> dict[str, str]:
+async def _ensure_followers(here: WorldScope, config: str) -> dict[str, str]:
     """Makes the gateways and observers; returns what their Deployments do about a change, by name."""
     kinds, changes = services.follower_kinds(here.topology), {}
     if any(name in here.home.peer_ids for name in here.validators) and not here.applier.foreign:
@@ -269,9 +274,9 @@ def _should_run(facts: WorldFacts, node: NodePlan) -> bool:
     return not (node.leaving and directory is not None and find_member(directory, node.node_id) is None)
 
 
-def _has_no_future(pod: Object, *, outdated: bool, now_ms: int) -> bool:
+def _is_dead_end(pod: Object, *, outdated: bool, now_ms: int) -> bool:
     """True when a pod has ended, or does not start and would be made another way by now."""
     facts = read_pod_state(name_of(pod), pod)
-    is_starting = not facts.reason and 0 <= now_ms - facts.since_ms < START_MS
+    is_starting = not facts.reason and 0 <= now_ms - facts.since_ms < START_GRACE_MS
     never_runs = not facts.has_run and not is_starting
     return facts.finished or (outdated and (never_runs or facts.reason == reasons.NODE_CRASHING))

@@ -40,22 +40,22 @@ from agentworld_operator.plan.services import (
 from agentworld_operator.plan.sinks import Reference, plan_sinks, referenced_objects
 from agentworld_operator.plan.volumes import with_ways_out
 from agentworld_operator.reconcile import read
-from agentworld_operator.reconcile.adoption import Succession, succeed
+from agentworld_operator.reconcile.adoption import AdoptionResult, adopt_orphaned_objects
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import key_id_in
-from agentworld_operator.reconcile.bucket import saved_height
-from agentworld_operator.reconcile.cleanup import delete_given_up, release_orphans, with_force_of_deleted
+from agentworld_operator.reconcile.bucket import read_bucket_height
+from agentworld_operator.reconcile.cleanup import delete_leftovers, release_orphaned_resources, with_forced_removal
 from agentworld_operator.reconcile.context import Context
-from agentworld_operator.reconcile.events import tell
+from agentworld_operator.reconcile.events import post_world_event
 from agentworld_operator.reconcile.genesis import GenesisResult, ensure_genesis
 from agentworld_operator.reconcile.redelivery import redeliver
-from agentworld_operator.reconcile.report import report, report_invalid, trouble_of
-from agentworld_operator.reconcile.restore import take_restored
-from agentworld_operator.reconcile.rollout import roll
-from agentworld_operator.reconcile.scope import Pass, has_begun
-from agentworld_operator.reconcile.transfer import Transfer, drive_transfer
-from agentworld_operator.reconcile.volumes import place_of
-from agentworld_operator.reconcile.workloads import ensure_implied, make_cluster
+from agentworld_operator.reconcile.report import degraded_reason_of, report_invalid, write_statuses
+from agentworld_operator.reconcile.restore import restore_world
+from agentworld_operator.reconcile.rollout import advance_rollout
+from agentworld_operator.reconcile.scope import WorldScope, has_begun
+from agentworld_operator.reconcile.transfer import TransferResult, reconcile_transfer
+from agentworld_operator.reconcile.volumes import selected_node_of
+from agentworld_operator.reconcile.workloads import ensure_implied_resources, ensure_workloads
 from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import Object, is_deleting, metadata_of, name_of
 from agentworld_operator.resources.status import milliseconds_of
@@ -78,7 +78,7 @@ class Outcome:
     """When to come back, and where the nodes are that tell of changes in between."""
 
     exists: bool = True
-    again_seconds: float | None = None
+    requeue_seconds: float | None = None
     pods: tuple[PodState, ...] = ()
     fingerprint: read.Fingerprint = dataclasses.field(default_factory=read.Fingerprint)
     startups: Mapping[str, str] = dataclasses.field(default_factory=dict)
@@ -94,13 +94,13 @@ class Outcome:
     is_party: bool = False
 
 
-async def has_news(context: Context, outcome: Outcome, *, blocks: bool = True) -> bool:
+async def needs_reconcile(context: Context, outcome: Outcome, *, blocks: bool = True) -> bool:
     """True when nodes say something else than in a pass, or an object that the World names has changed since.
 
     That they have more ``blocks`` may count or not. For a party each document that others offer is news.
     """
     statuses, named = await asyncio.gather(
-        read.poll(context, outcome.pods), read.read_named(context.kube, outcome.named)
+        read.poll_statuses(context, outcome.pods), read.read_referenced(context.kube, outcome.named)
     )
     said, before = read.fingerprint(statuses), outcome.fingerprint
     if said.facts != before.facts or named != outcome.named or (blocks and said != before):
@@ -113,14 +113,14 @@ async def has_news(context: Context, outcome: Outcome, *, blocks: bool = True) -
 async def reconcile_world(context: Context, namespace: str, name: str) -> Outcome:
     """Takes one world as far towards its manifests as it can be taken now."""
     context.refreshed.clear()
-    await delete_given_up(context, namespace)
+    await delete_leftovers(context, namespace)
     raw = await context.kube.get("World", namespace, name)
     if raw is None or is_deleting(raw):
         # Owner references take away what goes with the World; nothing of ours may hold it up.
-        await release_orphans(context, namespace, name)
+        await release_orphaned_resources(context, namespace, name)
         return Outcome(exists=False)
     snapshot = await read.read_world(context.kube, raw)
-    context.forget_gone(snapshot)
+    context.forget_deleted(snapshot)
     applier = Applier(context.kube, metadata_of(raw), snapshot.children, context.settled)
     # Also of a World that is paused or invalid: a person may delete it in the next moment.
     # Others may count on the keys of a party as soon as it shows its card.
@@ -131,25 +131,25 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         await report_invalid(context, snapshot)
         return Outcome(trouble=reasons.INVALID_SPEC)
     topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.ours("Service"))
-    here = Pass(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
+    here = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
     # What a former World has left for this one, or a bucket has.
-    succession = await succeed(here)
-    if succession == Succession():
-        succession = await take_restored(here)
+    succession = await adopt_orphaned_objects(here)
+    if succession == AdoptionResult():
+        succession = await restore_world(here)
         here.now_ms = context.now_ms()  # a bucket takes its time
     if succession.adopted:
-        await tell(here, reasons.FORMER_WORLD_ADOPTED, succession.adopted)
+        await post_world_event(here, reasons.FORMER_WORLD_ADOPTED, succession.adopted)
     return await _take_steps(here, succession)
 
 
-async def _take_steps(here: Pass, succession: Succession) -> Outcome:
+async def _take_steps(here: WorldScope, succession: AdoptionResult) -> Outcome:
     """Takes the steps of a pass over a world with valid manifests, each of which returns what it has found."""
     context, world = here.context, here.world
     acting = not (world.spec.paused or here.topology.problems or succession.obstacle)
     # 1. Keys and identities come first: everything else names them.
-    overruled = await ensure_implied(here) if acting else []
+    overruled = await ensure_implied_resources(here) if acting else []
     wrong_keys = await _make_first_keys(here, acting=acting)
-    named = await read.read_named(context.kube, referenced_objects(world, here.restored))
+    named = await read.read_referenced(context.kube, referenced_objects(world, here.restored))
     sinks = plan_sinks(world, named, here.restored)
     # 2. The genesis, and the nodes that run with it. A validator leaves the list of members before its pod goes.
     founding = await ensure_genesis(here, acting=acting)
@@ -164,32 +164,32 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
         next_step=founding.next_step,
     )
     # 3. The objects of the cluster, and what people have asked nodes for.
-    transfer = Transfer()
+    transfer = TransferResult()
     if acting and facts.genesis is not None:
         facts = dataclasses.replace(facts, lost_keys={**facts.lost_keys, **await _renew_identities(here, facts)})
-        facts = await make_cluster(here, facts, sinks)
-        transfer = await drive_transfer(here, facts)
+        facts = await ensure_workloads(here, facts, sinks)
+        transfer = await reconcile_transfer(here, facts)
         facts = dataclasses.replace(facts, statuses=await redeliver(here, facts.statuses), transfer=transfer.waits)
     # 4. Statuses tell what all steps have found, and the roll goes by that.
     facts = with_ways_out(_with_objects(here, facts))
     if facts.genesis is not None:
-        evidence = await read.proven_evidence(here, facts.genesis, facts.statuses)
+        evidence = await read.collect_evidence(here, facts.genesis, facts.statuses)
         double_votes = [(offender_of(item), item.first.key_id) for item in evidence.values()]
         facts = dataclasses.replace(facts, evidence=evidence, double_votes=double_votes)
         if world.spec.hibernated and not any(pod.exists for pod in facts.pods.values()):
-            facts = dataclasses.replace(facts, saved=await saved_height(context.kube, world, facts.genesis_hash))
+            facts = dataclasses.replace(facts, saved=await read_bucket_height(context.kube, world, facts.genesis_hash))
         if acting:
-            facts = await roll(here, facts)
+            facts = await advance_rollout(here, facts)
             if facts.roll is not None and facts.roll.replace:
                 says = f"{facts.roll.replace} starts again as the World says now"
-                await tell(here, reasons.VALIDATOR_REPLACED, says)
-    status = await report(here, facts)
+                await post_world_event(here, reasons.VALIDATOR_REPLACED, says)
+    status = await write_statuses(here, facts)
     here.due_ms += [milliseconds_of(wait["deadline"]) for wait in status.get("waits") or []]
     if acting and facts.reached < here.noted_height:
         here.due_ms.append(here.now_ms + 1)  # to note it, now that the status says so
     return Outcome(
-        again_seconds=SOON_SECONDS if transfer.asked else _again(here, facts),
-        trouble=trouble_of(status),
+        requeue_seconds=SOON_SECONDS if transfer.asked else _again(here, facts),
+        trouble=degraded_reason_of(status),
         unconfirmed=sum("pendingNodes" in row for row in status.get("revocations") or []),
         outdated=len(facts.outdated),
         pods=tuple(here.home.pods.values()),
@@ -200,7 +200,7 @@ async def _take_steps(here: Pass, succession: Succession) -> Outcome:
     )
 
 
-def _card(here: Pass) -> str:
+def _card(here: WorldScope) -> str:
     """Returns the card of a party, empty while a key, an identity or an address is to come."""
     if not here.topology.party or services_without_address(here.topology):
         return ""
@@ -208,7 +208,7 @@ def _card(here: Pass) -> str:
     return "" if card is None else card.text()
 
 
-async def _make_first_keys(here: Pass, *, acting: bool) -> dict[str, InvalidField]:
+async def _make_first_keys(here: WorldScope, *, acting: bool) -> dict[str, InvalidField]:
     """Makes a first key and an identity for everybody, unless we may not act.
 
     In a world that has begun, what nodes know decides about both (``reconcile_membership``, ``_renew_identities``).
@@ -231,21 +231,21 @@ async def _make_first_keys(here: Pass, *, acting: bool) -> dict[str, InvalidFiel
     return wrong
 
 
-async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> WorldFacts:
+async def _govern(here: WorldScope, founding: GenesisResult, *, acting: bool) -> WorldFacts:
     """Hears the nodes, finds the directory in force and takes keys, members and revocations one step further."""
     context, home, genesis = here.context, here.home, founding.genesis
     genesis_hash = content_id(encode(genesis)) if genesis else ""
     before = context.membership.get(genesis_hash)
-    answers = await read.poll(context, home.pods.values())
+    answers = await read.poll_statuses(context, home.pods.values())
     startups = read.startups_of(context, home.pods.values())
     identities = _identities(here, before)
     validators = {name: node.node_id for name, node in here.validators.items()}
-    statuses = read.own_answers(answers, genesis_hash=genesis_hash, validators=validators, identities=identities)
+    statuses = read.select_authentic(answers, genesis_hash=genesis_hash, validators=validators, identities=identities)
     # Nodes know who is a member from some height on: the first block may yet bring new validators.
     noted, renewal, annotations = here.noted_height, here.renewal, here.world.metadata.annotations
     first = max(noted, renewal.height + 1 if renewal.directory else 0)
     seen = Observation(
-        topology=with_force_of_deleted(here),
+        topology=with_forced_removal(here),
         genesis=genesis,
         statuses=statuses,
         peer_ids=home.peer_ids,
@@ -282,7 +282,7 @@ async def _govern(here: Pass, founding: GenesisResult, *, acting: bool) -> World
     )
 
 
-def _identities(here: Pass, before: MembershipResult | None) -> dict[str, set[str]]:
+def _identities(here: WorldScope, before: MembershipResult | None) -> dict[str, set[str]]:
     """Returns the peer ids under which each member may speak: that of its Secret, and those that directories name.
 
     Right after our own start no directory is known yet, and nobody is kept from showing it.
@@ -297,7 +297,7 @@ def _identities(here: Pass, before: MembershipResult | None) -> dict[str, set[st
     }
 
 
-async def _renew_identities(here: Pass, facts: WorldFacts) -> dict[str, InvalidField]:
+async def _renew_identities(here: WorldScope, facts: WorldFacts) -> dict[str, InvalidField]:
     """Makes the identities that are missing; returns what is wrong with those that no other can replace.
 
     Members hear only whom the directory names. One with another identity is heard once the others have decided so.
@@ -327,13 +327,13 @@ async def _renew_identities(here: Pass, facts: WorldFacts) -> dict[str, InvalidF
     return wrong
 
 
-def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
+def _with_objects(here: WorldScope, facts: WorldFacts) -> WorldFacts:
     """Returns the facts with what is in the cluster by now, and what was refused there."""
     applier, world = here.applier, here.world
     leases, live = applier.ours("Lease"), applier.ours("Pod")
     made_from = {name: _template(here, name) for name in here.validators}
     pods = {
-        name: read_pod_state(name, live.get(name), template=template, place=place_of(here, live.get(name)))
+        name: read_pod_state(name, live.get(name), template=template, place=selected_node_of(here, live.get(name)))
         for name, template in made_from.items()
     }
     gateways, observers = (
@@ -371,13 +371,13 @@ def _with_objects(here: Pass, facts: WorldFacts) -> WorldFacts:
     )
 
 
-def _template(here: Pass, validator: str) -> str:
+def _template(here: WorldScope, validator: str) -> str:
     """Returns where a person changes what the pod of a validator is like."""
     implied = here.topology.validator(validator).metadata.labels.get(IMPLIED_LABEL) == "true"
     return "spec.validators.template of the World" if implied else f"spec of Validator {validator}"
 
 
-def _refused(here: Pass) -> tuple[str, ...]:
+def _refused(here: WorldScope) -> tuple[str, ...]:
     """Returns what was refused to us and to the Deployments, with what pods are made from."""
     made = {f"Pod {node.name}": _template(here, node.name) for node in here.topology.members}
     says = list(here.applier.refused)
@@ -393,12 +393,12 @@ def _refused(here: Pass) -> tuple[str, ...]:
     return tuple(f"{text} (made from {template})" if template else text for text, template in found)
 
 
-def _fetches(here: Pass) -> bool:
+def _fetches(here: WorldScope) -> bool:
     """True while a pod fetches the genesis: nothing tells when it has."""
     return here.applier.our("Pod", objects.genesis_pod(here.world.name)) is not None
 
 
-def _again(here: Pass, facts: WorldFacts) -> float | None:
+def _again(here: WorldScope, facts: WorldFacts) -> float | None:
     """Returns when to look again although nothing may tell us to."""
     if facts.membership.moved:
         return SOON_SECONDS

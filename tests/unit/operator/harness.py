@@ -78,10 +78,10 @@ class Harness:
         try:
             self.outcome = await reconcile_world(self.context, "default", self.name)
         except Conflict:
-            self.outcome = Outcome(again_seconds=1)
+            self.outcome = Outcome(requeue_seconds=1)
         except Killed:
             self.restart()
-            self.outcome = Outcome(again_seconds=1)
+            self.outcome = Outcome(requeue_seconds=1)
         self.nodes.step()
         self.now_ms += 5_000
         return self.outcome

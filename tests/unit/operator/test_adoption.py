@@ -98,7 +98,7 @@ async def test_the_next_world_of_the_name_waits_says_how_to_go_on_and_does() -> 
     assert "4 volumes" in harness.message("World", "aurora", "Ready")
     assert len(harness.events("FormerWorld")) == 1
     assert kinds(harness) == {*KEPT, "World"}, "nothing is made beside it"
-    assert harness.outcome.again_seconds is not None
+    assert harness.outcome.requeue_seconds is not None
     do_as_told(harness)
     await harness.settle()
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")

@@ -113,7 +113,7 @@ async def test_what_is_wrong_with_a_config_map_is_said_and_what_is_mended_is_tak
     assert len(events) == 1, "said once, not with every pass"
     assert says in events[0]
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
-    assert outcome.again_seconds is not None, "nothing tells us when a ConfigMap of a person changes"
+    assert outcome.requeue_seconds is not None, "nothing tells us when a ConfigMap of a person changes"
 
     put(harness, config_map())
     await harness.settle()

@@ -104,7 +104,7 @@ async def test_a_storage_class_that_allows_no_expansion_is_named_before_the_volu
     says = harness.message("World", "aurora", "Degraded")
     assert "may not grow: patch PersistentVolumeClaim aurora-0 is forbidden" in says
     assert "storage class that allows expansion" in says
-    assert harness.outcome.again_seconds is not None, "a person may allow it, and nothing tells of that"
+    assert harness.outcome.requeue_seconds is not None, "a person may allow it, and nothing tells of that"
 
 
 async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported() -> None:
@@ -129,7 +129,7 @@ async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
     harness.nodes.used_percent = {"aurora-0": used_percent}
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
-    assert 0 < (harness.outcome.again_seconds or 0) <= 300
+    assert 0 < (harness.outcome.requeue_seconds or 0) <= 300
     harness.restart()
     harness.now_ms += 300_000
     await harness.once()

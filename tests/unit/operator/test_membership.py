@@ -242,7 +242,7 @@ async def test_a_rotation_is_shown_restarts_nothing_and_leaves_no_private_key_be
     assert states(harness, "aurora-1") == {1: "Retiring", 2: "Active"}
     assert harness.condition("MembershipKey", "aurora-1", "Rotating") == ("True", "Overlap")
     assert harness.condition("World", "aurora", "Progressing")[0] == "False"
-    assert harness.outcome.again_seconds is not None
+    assert harness.outcome.requeue_seconds is not None
     harness.now_ms += OVERLAP_MS
     await harness.settle()
     assert states(harness, "aurora-1") == {1: "Retired", 2: "Active"}
@@ -462,7 +462,7 @@ async def test_a_lost_secret_of_governance_is_missed_loudly_and_never_made_anew(
     assert "backup" in harness.message("World", "aurora", "Degraded")
     assert harness.condition("MembershipKey", "aurora-governance", "Rotating")[0] == "False", "nothing is being made"
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
-    assert harness.outcome.again_seconds is not None
+    assert harness.outcome.requeue_seconds is not None
     harness.kube.put(stored)
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")

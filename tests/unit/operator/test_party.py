@@ -15,7 +15,7 @@ from agentworld_core.membership.parties import address_of, labelled, without
 from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
-from agentworld_operator.reconcile.world import has_news
+from agentworld_operator.reconcile.world import needs_reconcile
 from tests.unit.operator import buckets
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import (
@@ -69,7 +69,7 @@ async def test_a_party_shows_its_card_and_makes_no_genesis() -> None:
     assert harness.condition("World", "aurora", "Initialized") == ("False", "WaitingForGenesis")
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
     assert "kubectl get aw aurora -n default -o jsonpath='{.status.card}'" in said(harness, "Ready")
-    assert harness.outcome.again_seconds is None
+    assert harness.outcome.requeue_seconds is None
 
 
 async def test_the_card_waits_for_the_address_of_the_load_balancer() -> None:
@@ -99,7 +99,7 @@ async def test_the_genesis_comes_from_the_peers_by_a_pod_that_goes_again() -> No
     genesis = founded(own_card(harness), *map(card, OTHERS))
     harness.apply("World", "aurora", join={"genesisHash": genesis_hash(genesis), "peers": ["wrong.example:4300"]})
     await harness.settle()
-    assert harness.outcome.again_seconds is not None
+    assert harness.outcome.requeue_seconds is not None
     assert (open_ports(harness, FETCHER, "egress"), open_ports(harness, FETCHER, "ingress")) == ([4300], [])
     ended = {"exitCode": 1, "message": "error: --peer: no peer answers"}
     state = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": ended}}
@@ -178,7 +178,7 @@ async def test_the_status_speaks_of_the_whole_world_and_of_own_nodes() -> None:
     assert "sequencer" not in harness.world
     harness.nodes.commit(7)
     harness.nodes.away = ["bob-0"]
-    assert await has_news(harness.context, harness.outcome, blocks=False)
+    assert await needs_reconcile(harness.context, harness.outcome, blocks=False)
     await harness.settle()
     rows = {row["name"]: row for row in harness.world["parties"]}
     assert rows["bob"] == {"name": "bob", "members": ["bob-0"], "weight": 1, "present": 0, "height": 7}
@@ -198,8 +198,8 @@ async def test_an_idle_party_writes_nothing_and_a_busy_one_seldom() -> None:
     harness.restart()
     for _ in range(3):
         await harness.once()
-    assert (harness.kube.writes, harness.outcome.again_seconds) == ([], None)
-    assert not await has_news(harness.context, harness.outcome)
+    assert (harness.kube.writes, harness.outcome.requeue_seconds) == ([], None)
+    assert not await needs_reconcile(harness.context, harness.outcome)
     for _ in range(8):
         harness.nodes.commit()
         await harness.once()
@@ -227,7 +227,7 @@ async def test_another_partys_new_address_is_signed_and_followed_without_a_resta
     members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
     moved = labelled(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
     harness.nodes.propose(DirectoryChanges(members=[moved, *members[1:]]), "ada", "bob")
-    assert await has_news(harness.context, harness.outcome, blocks=False)
+    assert await needs_reconcile(harness.context, harness.outcome, blocks=False)
     await harness.settle()
     assert ("moved.example:4400" in addresses(harness), "ada.example:4100" in addresses(harness)) == (True, False)
     assert (4400 in open_ports(harness, "aurora-validators", "egress"), harness.nodes.restarts) == (True, restarts)
@@ -328,7 +328,7 @@ async def test_a_validator_is_replaced_in_its_turn_and_while_the_others_are_ther
     await harness.settle()
     assert "parties take turns" in said(harness, "Progressing")
     assert harness.nodes.restarts.count("aurora-0") == 1
-    harness.now_ms += int(1000 * harness.outcome.again_seconds) - 5_000
+    harness.now_ms += int(1000 * harness.outcome.requeue_seconds) - 5_000
     await harness.settle()
     assert (harness.nodes.restarts.count("aurora-0"), harness.world["phase"]) == (2, "Ready")
 

@@ -41,7 +41,7 @@ async def test_letters_are_replayed_at_once_and_then_once_an_interval() -> None:
     assert (row["lastReplayTime"], row["nextReplayTime"]) == (timestamp(first), timestamp(first + 60_000))
     assert (row["deadLetters"], row["pending"], row["replayedTotal"]) == (3, 2, 2)
     assert row["holder"] == "operators/agentworld-operator"
-    assert harness.outcome.again_seconds == 61, "nothing else tells when the next run is due"
+    assert harness.outcome.requeue_seconds == 61, "nothing else tells when the next run is due"
     while harness.nodes.alerts["aurora-1"].dead:
         await harness.once()
     assert [command.term for command in harness.nodes.commands] == [1, 2, 3]
@@ -174,7 +174,7 @@ async def test_a_run_counts_although_it_ended_after_the_pass_had_begun() -> None
     await harness.once()
     (row,) = harness.world["replay"]
     assert row["lastReplayTime"] == timestamp(first + 2_000)
-    assert harness.outcome.again_seconds == 63
+    assert harness.outcome.requeue_seconds == 63
 
 
 @pytest.mark.slow

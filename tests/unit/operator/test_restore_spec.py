@@ -58,7 +58,7 @@ async def test_a_bucket_that_never_answers_keeps_no_worker_from_other_worlds(
     buckets: Buckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, harness, _, _ = await lost_world()
-    monkeypatch.setattr(bucket, "COPY_SECONDS", 0.1)
+    monkeypatch.setattr(bucket, "RESTORE_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(5, []))
     apply(harness, identityRef=IDENTITY)
     assert "spec.storage.objectStore: has not given the copy within 0.1 s" in await refusal(harness)

@@ -306,7 +306,7 @@ async def test_another_default_image_waits_for_the_turn_of_the_world(noted: bool
     watch = await Watch(harness).settle()
     assert (watch.replaced, gateway(harness), progress(harness)) == ([], "node:1", ("False", "RolloutPending"))
     assert "default/a, default/b, default/c" in harness.message("World", "aurora", "Progressing")
-    assert harness.outcome.again_seconds == 60, "many may wait"
+    assert harness.outcome.requeue_seconds == 60, "many may wait"
     harness.context.turns.end("default/b")
     await watch.settle()
     assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 4, "node:2", 3)
@@ -526,7 +526,7 @@ async def test_an_ordinary_roll_is_no_trouble_unless_somebody_does_not_come_back
     harness.nodes.slow_sync = ["aurora-0"]
     await watch.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
-    assert harness.outcome.again_seconds is not None, "the operator looks again by itself"
+    assert harness.outcome.requeue_seconds is not None, "the operator looks again by itself"
     harness.now_ms += 180_000
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NodesNotReady")

@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_core.manifests.resources import World
 from agentworld_operator.plan.sinks import UNREADABLE, plan_sinks, referenced_objects
-from agentworld_operator.reconcile.world import has_news
+from agentworld_operator.reconcile.world import needs_reconcile
 from agentworld_operator.resources.objects import data_of
 from tests.unit.core.manifests.samples import world
 from tests.unit.operator.fake_nodes import secret
@@ -72,9 +72,11 @@ async def test_what_a_sink_needs_reaches_all_validators_within_seconds_and_resta
     assert harness.condition("World", "aurora", "AlertsDelivered") == ("False", "SinkSecretMissing")
     assert "there is no Secret pager" in harness.message("World", "aurora", "AlertsDelivered")
     assert len(harness.events("SinkSecretMissing")) == 1
-    assert not await has_news(harness.context, harness.outcome)
+    assert not await needs_reconcile(harness.context, harness.outcome)
     harness.kube.put(secret("pager", other=b"x"))
-    assert await has_news(harness.context, harness.outcome), "a person's Secret is not watched, so it is asked for"
+    assert await needs_reconcile(harness.context, harness.outcome), (
+        "a person's Secret is not watched, so it is asked for"
+    )
     await harness.settle()
     says = harness.message("World", "aurora", "AlertsDelivered")
     assert "Secret pager is incomplete: a sink of alerts needs its entry token" in says

@@ -3,7 +3,7 @@
 import pytest
 
 from agentworld_client.startup import Startup
-from agentworld_operator.reconcile.world import has_news, reconcile_world
+from agentworld_operator.reconcile.world import needs_reconcile, reconcile_world
 from tests.unit.operator.harness import Harness, running
 
 
@@ -30,9 +30,9 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch: pytest
 
     outcome = await reconcile_world(harness.context, "default", "aurora")
     startups["aurora-1"] = Startup("rebuilding, 49%")
-    assert not await has_news(harness.context, outcome, blocks=False)
+    assert not await needs_reconcile(harness.context, outcome, blocks=False)
     startups["aurora-1"] = Startup("rebuilding, 50%")
-    assert await has_news(harness.context, outcome, blocks=False)
+    assert await needs_reconcile(harness.context, outcome, blocks=False)
 
     startups.clear()
     harness.nodes.unreachable = ["aurora-1"]

@@ -14,7 +14,7 @@ from agentworld_control.conditions import Condition
 from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import read_pod_state, stranded_since_ms
-from agentworld_operator.reconcile.read import fingerprint, own_answers
+from agentworld_operator.reconcile.read import fingerprint, select_authentic
 from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
 
 READY = Condition(type="Ready", status="True", reason="AsExpected", message="fine")
@@ -215,5 +215,5 @@ def test_an_answer_counts_for_nobody_but_the_node_that_gives_it() -> None:
     elsewhere = NodeStatus(node_id="aurora-2", genesis_hash="b" * 64)
     answers = {"aurora-0": one, "aurora-1": one, "aurora-2": elsewhere, "gateway-x": one, "gateway-y": gateway}
     validators = {name: name for name in ("aurora-0", "aurora-1", "aurora-2")}
-    found = own_answers(answers, genesis_hash="a" * 64, validators=validators, identities={})
+    found = select_authentic(answers, genesis_hash="a" * 64, validators=validators, identities={})
     assert found == {"aurora-1": one, "gateway-y": gateway}

@@ -187,7 +187,7 @@ async def test_polling_one_world_does_not_stop_the_polling_of_others(
             await asyncio.Event().wait()
         raise TypeError("a node sent a malformed status")
 
-    monkeypatch.setattr(controller, "has_news", has_news)
+    monkeypatch.setattr(controller, "needs_reconcile", has_news)
     async with started(operator) as task:
         await eventually(lambda: polled.count(True) > 5 or task.done(), what="more polls")
         assert not task.done()

@@ -32,10 +32,10 @@ async def test_a_validator_begins_elsewhere_when_its_machine_stays_away() -> Non
     await harness.settle()
     assert harness.condition("World", "aurora", "Degraded") == ("True", "Unschedulable")
     assert volumes(harness) == before, "a machine that restarts is not gone"
-    assert harness.outcome.again_seconds is not None
-    assert 200 < harness.outcome.again_seconds <= 300, "the operator looks again by itself"
+    assert harness.outcome.requeue_seconds is not None
+    assert 200 < harness.outcome.requeue_seconds <= 300, "the operator looks again by itself"
 
-    harness.now_ms += int(harness.outcome.again_seconds * 1000)
+    harness.now_ms += int(harness.outcome.requeue_seconds * 1000)
     await harness.settle()
     changed = {name for name, uid in volumes(harness).items() if before.get(name) != uid}
     assert changed == {"aurora-3"}

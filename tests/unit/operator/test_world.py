@@ -451,7 +451,7 @@ async def test_a_gateway_whose_pods_are_refused_is_named_with_the_field_that_cha
     said = harness.message("World", "aurora", "Degraded")
     assert "maximum cpu usage per Container is 500m" in said
     assert "spec.gateway.template" in said
-    assert harness.outcome.again_seconds is not None, "nothing tells us when the namespace allows it"
+    assert harness.outcome.requeue_seconds is not None, "nothing tells us when the namespace allows it"
     harness.kube.merge("Deployment", "aurora-gateway", {"status": {"conditions": []}})
     await harness.once()
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
