@@ -49,8 +49,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
     # It warns that it does not listen to signals: we do.
     logging.getLogger("kopf._core.reactor.running").setLevel(logging.ERROR)
+    command = _check if given.command == "check" else _run
     try:
-        sys.exit(asyncio.run(_until_told(_check(settings) if given.command == "check" else _run(settings))))
+        sys.exit(asyncio.run(_until_told(command(settings))))
     except AgentWorldError as error:
         sys.stderr.write(f"error: {visible(str(error))}\n")
         sys.exit(FAILED)

@@ -226,7 +226,8 @@ class Controller:
             return
         if scope.error:
             log.info("listing %s works again", scope)
-        scope.error, self._has_listed = "", True
+        scope.error = ""
+        self._has_listed = True
         scope.readable.set()
         self._check_watches(scope, listed)
         # Those that are gone, should no watch have reported it.
@@ -339,7 +340,8 @@ class Controller:
         self._contexts.pop(key, None)
 
     async def _poll_world(self, key: WorldKey, last: _Ended) -> None:
-        context, blocks = self._contexts.get(key), self._clock() >= last.ended + BLOCKS_SECONDS
+        context = self._contexts.get(key)
+        blocks = self._clock() >= last.ended + BLOCKS_SECONDS
         if context is None or key in self._polling:  # the world has just gone, or its last poll is still running
             return
         self._polling.add(key)
@@ -418,16 +420,17 @@ class WatchMemory:
         An object whose listed version the watch has not shown by the next check, although it has not changed since,
         was lost on the way: the watch of its kind is deaf.
         """
-        missing = []
+        has_missed_event = False
         for obj in listed:
             key, version = (kind, uid_of(obj)), str(obj["metadata"].get("resourceVersion", ""))
             if self._versions.get(key) == version:
                 self._suspects.pop(key, None)
             elif self._suspects.get(key) == version:
-                missing.append(kind)
+                has_missed_event = True
             else:
                 self._suspects[key] = version
-        self.deaf = tuple(dict.fromkeys([*(name for name in self.deaf if name != kind), *missing]))
+        other_kinds = tuple(name for name in self.deaf if name != kind)
+        self.deaf = (*other_kinds, kind) if has_missed_event else other_kinds
 
 
 def world_of(kind: str, obj: Mapping[str, Any]) -> WorldKey | None:

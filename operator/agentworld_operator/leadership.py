@@ -133,7 +133,8 @@ class Leadership:
     async def turn(self, namespace: str) -> float | None:
         """Reads, decides and writes once; returns when to do it again, None when no world needs the Lease."""
         seat = self._seats[namespace]
-        wanted, led = self._worlds.any_in(namespace), self.term(namespace) is not None
+        wanted = self._worlds.any_in(namespace)
+        led = self.term(namespace) is not None
         try:
             await self._step(namespace, seat, wanted=wanted)
         except (AlreadyExists, Conflict):

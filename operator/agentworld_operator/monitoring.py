@@ -112,7 +112,8 @@ class OperatorMetrics:
                     metric.add_sample(name, {"verb": verb}, count)
             else:
                 found = read(self._controller)
-                for labels, value in found if isinstance(found, list) else [({}, found)]:
+                series: Series = found if isinstance(found, list) else [({}, found)]
+                for labels, value in series:
                     metric.add_sample(name, labels, value)
             yield metric
 

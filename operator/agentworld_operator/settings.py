@@ -62,9 +62,7 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
         image=Image(
             reference=environment.get("NODE_IMAGE", "") or DEFAULT_IMAGE.reference,
             pull_policy=environment.get("NODE_IMAGE_PULL_POLICY", "") or DEFAULT_IMAGE.pull_policy,
-            user_id=None
-            if environment.get("NODE_USER_ID") == "any"
-            else _number(environment, "NODE_USER_ID", USER_ID, minimum=1, maximum=2**31 - 1),
+            user_id=_node_user_id(environment),
         ),
         api_server_ports=_ports(environment, "API_SERVER_PORTS") or Settings.api_server_ports,
         node_readers=_peers(environment, "NODE_READERS"),
@@ -72,6 +70,13 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
         http_port=_number(environment, "HTTP_PORT", Settings.http_port, minimum=0, maximum=65_535),
         workers=_number(environment, "WORKERS", Settings.workers, minimum=1, maximum=64),
     )
+
+
+def _node_user_id(environment: Mapping[str, str]) -> int | None:
+    """Return the user ID that nodes run as, or None if the cluster should choose it."""
+    if environment.get("NODE_USER_ID") == "any":
+        return None
+    return _number(environment, "NODE_USER_ID", USER_ID, minimum=1, maximum=2**31 - 1)
 
 
 def _ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
