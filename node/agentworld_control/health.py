@@ -94,7 +94,9 @@ def _pressing(found: Condition) -> int:
     """Returns the place of a finding for Degraded; what else is wrong may follow from a wrong spec."""
     if found.reason == reasons.INVALID_SPEC:
         return -1
-    return _LATER.index(found.reason) + 1 if found.reason in _LATER else 0
+    if found.reason in _LATER:
+        return _LATER.index(found.reason) + 1
+    return 0
 
 
 def evaluate_health(
@@ -104,35 +106,45 @@ def evaluate_health(
 
     ``before`` are the conditions that were written last, and ``found`` is what only this home can see.
     """
-    quorum = [*health_checks.check_quorum(now, before)]
-    found = [*found, *health_checks.check_manifests(now.topology, now.genesis), *health_checks.check_progressing(now)]
-    found += [
+    quorum = list(health_checks.check_quorum(now, before))
+    findings = [
+        *found,
+        *health_checks.check_manifests(now.topology, now.genesis),
+        *health_checks.check_progressing(now),
         *health_checks.check_directory(now),
         *health_checks.check_revocations(now, before),
         *health_checks.check_remote_members(now),
     ]
-    said = {item.reason: item.message for item in reversed(found)}
-    if now.topology.party and now.genesis is not None:
-        said.pop(reasons.SIGNATURES_MISSING, "")  # any party may propose, and nobody has to agree
-    found += [true(reasons.DEGRADED, reason, said[reason]) for reason in _NEED_A_PERSON if reason in said]
-    # If only other parties or suspended validators are missing, no node of this World is to blame for a lost quorum.
-    lost = [(item.reason, item.message) for item in quorum if item.reason == reasons.QUORUM_LOST]
-    away = [*health_checks.find_unavailable_validators(now, before)] or lost
-    found += [true(reasons.DEGRADED, *fault) for fault in (*health_checks.find_faults(now), *away)]
-    found += [
-        *health_checks.check_fault_tolerance(now, quorum),
-        *health_checks.check_clocks(now),
-        *health_checks.check_proposals(now),
-    ]
-    found = [
-        *health_checks.check_genesis(now, found),
+    findings += _escalate_to_degraded(now, findings)
+    unavailable = list(health_checks.find_unavailable_validators(now, before))
+    if not unavailable:
+        # If only other parties or suspended validators are missing, no node of this World is to blame for a lost
+        # quorum. Degraded then reports the lost quorum itself.
+        unavailable = [(item.reason, item.message) for item in quorum if item.reason == reasons.QUORUM_LOST]
+    for reason, message in (*health_checks.find_faults(now), *unavailable):
+        findings.append(true(reasons.DEGRADED, reason, message))
+    findings += health_checks.check_fault_tolerance(now, quorum)
+    findings += health_checks.check_clocks(now)
+    findings += health_checks.check_proposals(now)
+    return [
+        *health_checks.check_genesis(now, findings),
         *quorum,
-        *found,
+        *findings,
         *health_checks.check_ready(now, quorum),
         *health_checks.check_moving(now),
         *health_checks.check_alerts(now, before),
+        *health_checks.check_reachability(now),
     ]
-    return [*found, *health_checks.check_reachability(now)]
+
+
+def _escalate_to_degraded(world: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
+    """Return a Degraded finding for each reason among the findings that only the user can resolve."""
+    first_messages = {item.reason: item.message for item in reversed(findings)}
+    if world.topology.party and world.genesis is not None:
+        # In a shared world any party may propose a change and no other party has to sign it, so this is not a fault.
+        first_messages.pop(reasons.SIGNATURES_MISSING, "")
+    escalated = [reason for reason in _NEED_A_PERSON if reason in first_messages]
+    return [true(reasons.DEGRADED, reason, first_messages[reason]) for reason in escalated]
 
 
 def merge_findings(found: Sequence[Condition]) -> list[Condition]:

@@ -57,10 +57,12 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
     if topology.warnings:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, _joined(topology.warnings))
     fixed = without_effect(world, genesis.parameters) if genesis else []
-    if genesis and not topology.party and fixed_modules(world.spec.genesis, genesis.modules):
-        fixed.append("spec.genesis.modules")
-    if genesis and not topology.party and bool(world.spec.genesis.state) != bool(split_modules(genesis.modules)[1]):
-        fixed.append("spec.genesis.state")
+    if genesis and not topology.party:
+        if fixed_modules(world.spec.genesis, genesis.modules):
+            fixed.append("spec.genesis.modules")
+        has_initial_state = bool(split_modules(genesis.modules)[1])
+        if bool(world.spec.genesis.state) != has_initial_state:
+            fixed.append("spec.genesis.state")
     paths = not_effective(world)
     paths += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
     overruled = listing(topology.overruled, limit=20)
@@ -68,9 +70,12 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
     if _STATE_LIMIT_FIELD in fixed:
         fixed.remove(_STATE_LIMIT_FIELD)
         says.append(f"{_STATE_LIMIT_FIELD} applies only to a new world, use `agentworld proposal state-limit`")
-    says += [f"fixed by the genesis, make another World to change them: {listing(fixed, limit=20)}"] if fixed else []
-    says += [f"accepted, but without effect yet: {listing(paths, limit=20)}"] if paths else []
-    says += [f"spec.validators.template of the World says otherwise: {overruled}"] if topology.overruled else []
+    if fixed:
+        says.append(f"fixed by the genesis, make another World to change them: {listing(fixed, limit=20)}")
+    if paths:
+        says.append(f"accepted, but without effect yet: {listing(paths, limit=20)}")
+    if topology.overruled:
+        says.append(f"spec.validators.template of the World says otherwise: {overruled}")
     if says:
         yield false(reasons.FIELDS_EFFECTIVE, reasons.NOT_YET_EFFECTIVE, f"{_joined(says)}. Remove what has no effect")
 
@@ -104,9 +109,10 @@ def find_faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
         yield reasons.STATE_NEARLY_FULL, warning
     if now.refusal is not None and now.refusal.reason != OLDER_NODES:
         says = f"{listing(now.refusal.names)} {now.refusal.what}: {now.refusal.message}"
-        remedy = f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
         reason = reasons.REMOVAL_REFUSED if now.refusal.is_removal else reasons.CHANGE_REFUSED
-        yield reason, f"{says}{remedy if _goes_on_without(now, now.refusal) else ''}"
+        if _goes_on_without(now, now.refusal):
+            says += f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
+        yield reason, says
     members = now.directory.members if now.directory is not None else ()
     # A key that no directory trusts any more does no harm, while the proof stays for ever.
     counting = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
@@ -139,10 +145,9 @@ def find_unavailable_validators(now: ObservedWorld, before: StoredConditions) ->
     members = [node for node in now.topology.members if now.directory is None or now.is_member(node)]
     available = now.available
     away = [node for node in members if node.node_id not in available and not now.is_suspended(node)]
-    is_trouble = before.get(reasons.DEGRADED, {}).get("reason") == reasons.NODES_NOT_READY or any(
-        not now.is_away_by_plan(node.name) for node in away
-    )
-    if has_run and away and is_trouble:
+    was_reported = before.get(reasons.DEGRADED, {}).get("reason") == reasons.NODES_NOT_READY
+    is_fault = was_reported or any(not now.is_away_by_plan(node.name) for node in away)
+    if has_run and away and is_fault:
         names = [node.name if node.name in now.statuses else now.describe_silent(node) for node in away]
         yield reasons.NODES_NOT_READY, f"cannot vote now: {listing(names)}. The status of each Validator says why"
 
@@ -286,12 +291,15 @@ def _lost_blocks(now: ObservedWorld) -> str:
     if any(status.regaining for status in now.statuses.values()):
         return f"all nodes {says}. The blocks come back from the bucket, up to {left} so far: there is nothing to do"
     away = [node.name for node in now.validators if node.name not in now.statuses]
-    who = listing([member.member_id for member in short]) if away else "all nodes"
-    steps = [f"Bring back {listing(away)}, which may have them"] if away else []
-    steps.append(f"{'else ' if away else 'To go on, '}{now.how_to_restore()}")
-    if left and not away:
-        steps.append(f"or go on from block {left} without what was committed after it: {now.how_to_continue(left)}")
-    return f"{who} {says}. {'; '.join(steps)}"
+    if away:
+        affected = listing([member.member_id for member in short])
+        steps = [f"Bring back {listing(away)}, which may have them", f"else {now.how_to_restore()}"]
+    else:
+        affected = "all nodes"
+        steps = [f"To go on, {now.how_to_restore()}"]
+        if left:
+            steps.append(f"or go on from block {left} without what was committed after it: {now.how_to_continue(left)}")
+    return f"{affected} {says}. {'; '.join(steps)}"
 
 
 def check_ready(now: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
@@ -303,7 +311,8 @@ def check_ready(now: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Con
 
 def check_progressing(now: ObservedWorld) -> Iterator[Condition]:
     """Yields what is under way with members, keys and nodes."""
-    kind, pending = reasons.PROGRESSING, now.membership.pending
+    kind = reasons.PROGRESSING
+    pending = now.membership.pending
     if now.unsigned:
         yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, now.unsigned))
     if pending is not None:
@@ -349,7 +358,8 @@ def check_moving(now: ObservedWorld) -> Iterator[Condition]:
 
 def check_directory(now: ObservedWorld) -> Iterator[Condition]:
     """Yield the reasons why not all nodes use the latest membership directory."""
-    kind, pending = reasons.DIRECTORY_CONVERGED, now.membership.pending
+    kind = reasons.DIRECTORY_CONVERGED
+    pending = now.membership.pending
     if now.directory is None:
         yield unknown(kind, reasons.NODES_UNREACHABLE, f"no node answers; {_SEE_VALIDATORS}")
         return
@@ -370,7 +380,8 @@ def check_directory(now: ObservedWorld) -> Iterator[Condition]:
 
 def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     """Yield the reasons why a requested revocation is not yet active on all nodes."""
-    kind, plan = reasons.REVOCATIONS_CONVERGED, now.membership.revocations
+    kind = reasons.REVOCATIONS_CONVERGED
+    plan = now.membership.revocations
     if plan.refused:
         says = _joined(f"key {key_id} is not revoked: {why}" for key_id, why in plan.refused.items())
         yield false(kind, reasons.REVOCATION_REFUSED, says)
@@ -384,7 +395,7 @@ def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[
     waiting = [draft for draft in now.unsigned if isinstance(draft.document, Revocation)]
     if waiting:
         yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, waiting))
-    if not waiting:
+    else:
         yield from _unsigned_revocations(now)
     found = now.differing()
     differing = {name: f"{name} ({item.state} since {timestamp(item.since_ms)})" for name, item in found.items()}

@@ -297,10 +297,8 @@ class _MembershipReconciler:
         for name, report in sorted(self._reports.items(), key=lambda item: (-item[1].epoch, item[0])):
             try:
                 while current.epoch < report.epoch:
-                    earlier, current = (
-                        current,
-                        await follow_directories(self._home.client(name), current, current.epoch + 1),
-                    )
+                    earlier = current
+                    current = await follow_directories(self._home.client(name), earlier, earlier.epoch + 1)
                     self._history = self._history.then(earlier, current)
             except AgentWorldError as error:
                 log.warning("the directories of node %s: %s", name, error)
@@ -355,7 +353,8 @@ class _MembershipReconciler:
         trusted = [key for key in current.governance if key.key_id not in revoked]
         unknown = [key for key in trusted if key.key_id not in names]
         if is_shared(current):
-            own, name = governance_keys(current).get(self._topology.party), self._topology.governance_keys[0]
+            own = governance_keys(current).get(self._topology.party)
+            name = self._topology.governance_keys[0]
             held = [signer.key_id for signer in self._home.signers(name).values()]
             return {name: [key for key in trusted if key.key_id == own and own not in held]}
         if len(trusted) - len(unknown) >= current.governance_threshold:
@@ -363,11 +362,14 @@ class _MembershipReconciler:
         having = {names[key.key_id] for key in trusted if key not in unknown}
         rings = {name: self._home.ring(name) for name in self._topology.governance_keys if name in self._keys}
         nobodys = [key for key in unknown if all(key.key_id != ring.active_key_id for ring in rings.values())]
-        return {
-            name: [key for key in unknown if key.key_id == ring.active_key_id] or nobodys
-            for name, ring in rings.items()
-            if name not in having and (ring.active_key_id or not ring.generations)  # else it is new
-        }
+        lost = {}
+        for name, ring in rings.items():
+            is_new = not ring.active_key_id and bool(ring.generations)  # created, but it has never signed
+            if name in having or is_new:
+                continue
+            last_active = [key for key in unknown if key.key_id == ring.active_key_id]
+            lost[name] = last_active or nobodys
+        return lost
 
     def _active_key(self, name: str, current: Directory | None) -> str:
         """Returns the key id that a MembershipKey signs with, empty before the first."""
@@ -427,12 +429,14 @@ class _MembershipReconciler:
         rings = [self._home.ring(key.name) for key in self._topology.keys if key.spec.purpose == "Governance"]
         former = [entry for ring in rings for entry in ring.generations]
         known = {entry.key_id: entry.public_key for entry in (*former, *current.governance)}
-        listed, found = set(current.revoked), {}
+        listed = set(current.revoked)
+        found = {}
         for key_id, item in stored.items():
             if is_shared(current) and revoked_key(item) not in listed and _is_to_sign_again(item, current):
                 continue
             if proven.get(key_id) != item and revoked_key(item) not in listed:
-                data, signatures = signed_bytes(item), {each.key_id: each.signature for each in item.signatures}
+                data = signed_bytes(item)
+                signatures = {entry.key_id: entry.signature for entry in item.signatures}
                 valid = [name for name in signatures if verify_bytes(known.get(name, b""), signatures[name], data)]
                 if len(valid) < current.governance_threshold:
                     log.warning("the revocation of %s is ignored, as governance has not signed it", key_id)
@@ -471,7 +475,9 @@ class _MembershipReconciler:
         self, current: Directory, found: MembershipResult, signed: SignedDocuments, collector: SignatureCollector
     ) -> MembershipResult:
         """Signs the revocations that are due, and gives each node those that it does not confirm."""
-        statements, wrong, drafts = dict(found.statements), list(found.wrong_keys), []
+        statements = dict(found.statements)
+        wrong = list(found.wrong_keys)
+        drafts = []
         for request in found.revocations.sign:
             key_id = request.entry.key_id
             unsigned = Revocation(
@@ -500,12 +506,14 @@ class _MembershipReconciler:
         await self._home.store(replace(signed, revocations=statements))
         refusals = await self._publish_revocations(current, statements)
         lacking = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
+        has_signed = len(statements) > len(found.statements)
+        has_more_to_send = lacking > SIGNED_AT_ONCE and not refusals
         return replace(
             found,
             statements=statements,
             wrong_keys=tuple(wrong),
             refused_revocations=refusals,
-            moved=len(statements) > len(found.statements) or (lacking > SIGNED_AT_ONCE and not refusals),
+            moved=has_signed or has_more_to_send,
             unsigned=tuple(drafts),
         )
 
@@ -572,7 +580,8 @@ class _MembershipReconciler:
     ) -> MembershipResult:
         """Does what the plan asks for; whatever fails is tried again in the next pass."""
         active = {**found.active, **dict(plan.switch)}
-        due, wrong = [], list(found.wrong_keys)
+        due = []
+        wrong = list(found.wrong_keys)
         for name, rotation in plan.rotations.items():
             await self._home.save_rotation(name, rotation.progress, active[name])
             if isinstance(rotation.step, Wait):
@@ -661,7 +670,9 @@ class _MembershipReconciler:
         over = [key_id for rotation in rotations for key_id in rotation.ended]
         for node in self._validators:
             signers = self._home.signers(node.key)
-            signing = chosen.get(node.key) or (signers[max(signers)].key_id if signers else "")
+            signing = chosen.get(node.key, "")
+            if not signing and signers:
+                signing = signers[max(signers)].key_id
             if signing not in [signer.key_id for signer in signers.values()]:
                 # The file of the signing key is lost: the folder still has the key, so it stays as it is.
                 continue

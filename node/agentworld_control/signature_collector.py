@@ -75,8 +75,10 @@ class SignatureCollector:
         """Returns the signed next epoch; a change of governance needs the signatures of the old keys and the new."""
         trusted = (*self._current.governance, *unsigned.governance)
         proposed = sign_for_governance(self._home, self._topology, unsigned, trusted, revoked=revoked)
-        check = check_next_directory if self.waiting(proposed, revoked) is None else check_proposal
-        check(self._current, proposed)
+        if self.waiting(proposed, revoked) is None:
+            check_next_directory(self._current, proposed)
+        else:
+            check_proposal(self._current, proposed)  # signatures of offline keys are still to come
         return proposed
 
     def signed_since(self, pending: Directory, revoked: Collection[str]) -> Directory | None:
@@ -106,7 +108,10 @@ class SignatureCollector:
         await self._home.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
 
     def _time_of(self, unsigned: Revocation, wished_ms: int, _revoked: Collection[str]) -> int:
-        return wished_ms or [*self._begun(unsigned), unsigned][0].revoked_at_ms
+        if wished_ms:
+            return wished_ms
+        in_progress = self._begun(unsigned)
+        return in_progress[0].revoked_at_ms if in_progress else unsigned.revoked_at_ms
 
     def _begun(self, unsigned: Revocation) -> list[Revocation]:
         """Returns the revocations of the same key that people are signing already: these have a time."""
@@ -234,7 +239,8 @@ def create_genesis(
             if same_document(Draft(document=begun), copy):
                 built = begun
     draft = draft_of_genesis(home, topology, built)
-    draft = functools.reduce(Draft.signed, signers, functools.reduce(Draft.merged, copies, draft))
+    draft = functools.reduce(Draft.merged, copies, draft)
+    draft = functools.reduce(Draft.signed, signers, draft)
     return cast("Genesis", draft.document)
 
 

@@ -47,8 +47,8 @@ async def prepare_restore_keys(
     Where too few validators have theirs, and ``new_keys`` allows it, they get others, and the directory that names
     these comes with them. Raises InvalidField where nothing could ever be decided.
     """
-    kept = (_of_party(copy, topology.party) if topology.party else copy).keys(topology)
-    kept = kept or KeyBackup(manifests=(), keys={}, identities={})
+    own_point = _of_party(copy, topology.party) if topology.party else copy
+    kept = own_point.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})
     held = kept.key_ids.union(signer.key_id for signer in others)
     if new_keys and not topology.party and missing_voters(copy.directory, held):
         return rekey_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
@@ -75,7 +75,9 @@ def rekey_validators(
     ``last`` is the latest directory of the world. The governance keys that are kept, or among ``others``, have signed;
     ``Draft.missing`` says who else has to.
     """
-    keys, identities, members = dict(kept.keys), dict(kept.identities), []
+    keys = dict(kept.keys)
+    identities = dict(kept.identities)
+    members = []
     for name in topology.governance_keys:
         public_key = topology.key(name).spec.public_key
         for entry in last.governance:
@@ -84,13 +86,14 @@ def rekey_validators(
                 ring = KeyRing(generations=(entry,), asked=asked, active_key_id=entry.key_id)
                 keys[name] = BackedUpKey(ring, {})  # its private half is kept elsewhere
     for node in topology.members:
-        before, known = keys.get(node.key, _NONE), find_member(last, node.node_id)
+        before = keys.get(node.key, _NONE)
+        known = find_member(last, node.node_id)
         used = [entry.generation for entry in (*before.ring.generations, *(known.keys if known else ()))]
-        signer, identity = generate(), identities.setdefault(node.node_id, generate())
+        signer = generate()
+        identity = identities.setdefault(node.node_id, generate())
         entry = key_entry(signer.public_key, max(used, default=0) + 1)
-        keys[node.key] = before.with_signer(entry, topology.key(node.key).spec.generation, signer).signing_with(
-            [entry.key_id]
-        )
+        extended = before.with_signer(entry, topology.key(node.key).spec.generation, signer)
+        keys[node.key] = extended.signing_with([entry.key_id])
         members.append(member_of(node, peer_id_of(identity.public_key), (entry,)))
     changes = DirectoryChanges(members=members, reason="the validators have lost their keys")
     directory = dataclasses.replace(next_directory(last, changes, now_ms=now_ms), activation_delay=0)

@@ -79,7 +79,8 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     kept, opened = None, tuple[KeyBackup, ...]()
     if identity is not None:
         kept, opened = await _keys(source, identity, later, revoked=[item.key_id for item in revocations])
-        ignored += () if kept else (_UNSIGNED,)
+        if not kept:
+            ignored += (_UNSIGNED,)
     return RestorePoint(
         height=last.block.height,
         is_past=last.block.height < tip.height,
@@ -122,8 +123,10 @@ async def _revocations(
             found.append(statement)
         else:
             strangers.append(statement.key_id)
+    if not strangers:
+        return tuple(found), ()
     says = f"revocations that governance has not signed are ignored, of the keys {listing(strangers)}"
-    return tuple(found), (says,) if strangers else ()
+    return tuple(found), (says,)
 
 
 def _proves(directory: Directory, statement: Revocation) -> bool:
@@ -156,7 +159,8 @@ async def _keys(
         if any(copy.is_by(item, genesis_hash=source.genesis_hash, revoked=revoked) for item in directories)
     ]
     newest = max(signed, key=lambda copy: copy.made_ms, default=None)
-    return newest.kept if newest else None, tuple(copy.kept for copy in opened)
+    signed_backup = newest.kept if newest else None
+    return signed_backup, tuple(copy.kept for copy in opened)
 
 
 async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
@@ -176,7 +180,8 @@ def check_voters(directory: Directory, key_ids: Collection[str], party: str = ""
     """
     own = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
     if (party or own) and not any(key_id in key_ids for key_id in own):
-        says = f"the governance key of {f'a party {party}' if party else 'this party'} is not there"
+        owner = f"a party {party}" if party else "this party"
+        says = f"the governance key of {owner} is not there"
         remedy = "open the keys in the bucket with --identity FILE; where they are lost, join anew with another card"
         raise InvalidField(says, field="keys", remedy=remedy)
     if missing := missing_voters(directory, key_ids):

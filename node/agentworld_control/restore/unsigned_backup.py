@@ -60,7 +60,8 @@ def _governance(copies: Sequence[KeyBackup], directory: Directory, topology: Top
             found[owner] = entry
         else:
             rest.append(entry)
-    return found | dict(zip((name for name in topology.governance_keys if name not in found), rest, strict=False))
+    unassigned_names = [name for name in topology.governance_keys if name not in found]
+    return found | dict(zip(unassigned_names, rest, strict=False))
 
 
 def _named_in(copies: Sequence[KeyBackup], entry: KeyEntry) -> str:
@@ -85,14 +86,17 @@ def build_missing_manifests(
 
     A member that is named like a replica is not wanted any more where the World asks for fewer.
     """
-    world, known = topology.world, [node.node_id for node in topology.nodes]
-    replica = rf"{re.escape(world.name)}-\d+" if world.spec.validators.replicas else "(?!)"
+    world = topology.world
+    known = [node.node_id for node in topology.nodes]
+    replica_pattern = rf"{re.escape(world.name)}-\d+"
     made = []
     for item in directory.members:
-        if item.member_id not in known and not re.fullmatch(replica, item.member_id):
+        is_replica = bool(world.spec.validators.replicas and re.fullmatch(replica_pattern, item.member_id))
+        if item.member_id not in known and not is_replica:
             roles = [role for role in item.roles if role in EFFECTIVE_ROLES]
             made.append(_manifest("Validator", item.member_id, world=world.name, weight=item.weight, roles=roles))
-    held, declared = {key_id for copy in copies for key_id in copy.key_ids}, [key.name for key in topology.keys]
+    held = {key_id for copy in copies for key_id in copy.key_ids}
+    declared = [key.name for key in topology.keys]
     for name, entry in _governance(copies, directory, topology).items():
         if name not in declared:
             elsewhere = {"publicKey": entry.public_key.hex(), "generation": entry.generation}
