@@ -6,7 +6,7 @@ import asyncio
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import typer
@@ -26,23 +26,39 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
     """Returns the words that may come next, each with a sentence."""
     said, begun = context.params, incomplete
     if "COMP_CWORD" in os.environ:  # bash cuts words at : and =, and replaces only the last part
-        parts = os.environ["COMP_WORDS"].split("\n")[: int(os.environ["COMP_CWORD"]) + 1]
-        *whole, begun = (word.strip("'\"") for word in re.sub(r"\n([:=])\n?", r"\1", "\n".join(parts)).split("\n"))
+        *whole, begun = _bash_words()
         said = context.command.make_context("submit", whole[2:], resilient_parsing=True).params
     schemas = asyncio.run(_schemas(said.get("gateway") or DEFAULT_GATEWAY))
-    words, cut = said.get("words") or (), begun.removesuffix(incomplete)
+    words = said.get("words") or ()
+    cut = begun.removesuffix(incomplete)
     at = max((at for at, word in enumerate(words) if word in schemas), default=None)
     found: list[tuple[str, str]] = []
     if at is not None and all("=" in word for word in words[at + 1 :]) and not said.get("explain"):
-        payload, given = schemas[words[at]], [word.partition("=")[0] for word in words[at + 1 :]]
-        fields = {name: one for name, one in payload.get("properties", {}).items() if name not in given}
-        found = [(f"{name}={one}", field_text(payload, name)) for name in fields for one in _values(fields[name])]
+        found = _field_candidates(schemas[words[at]], words[at + 1 :])
     found = [(word.removeprefix(cut), says) for word, says in found if word.startswith(begun) and word != begun]
     if len(found) == 1 and found[0][0].endswith("="):
         found.append((f"{found[0][0]}...", found[0][1]))  # behind a word that is alone, a shell would put a space
     if not found and not cut:
         found = [(kind, one.get("description", "")) for kind, one in schemas.items()]
     return [(word, _OTHERS.sub("", says)) for word, says in found if _WORD.fullmatch(word)]
+
+
+def _bash_words() -> list[str]:
+    """Return the words up to the cursor, joined again where bash has split them at ``:`` and ``=``."""
+    parts = os.environ["COMP_WORDS"].split("\n")[: int(os.environ["COMP_CWORD"]) + 1]
+    joined = re.sub(r"\n([:=])\n?", r"\1", "\n".join(parts))
+    return [word.strip("'\"") for word in joined.split("\n")]
+
+
+def _field_candidates(payload_schema: Mapping[str, Any], assignments: Sequence[str]) -> list[tuple[str, str]]:
+    """Return ``NAME=VALUE`` candidates, with descriptions, for the payload fields that are not assigned yet."""
+    assigned = [word.partition("=")[0] for word in assignments]
+    return [
+        (f"{name}={value}", field_text(payload_schema, name))
+        for name, field_schema in payload_schema.get("properties", {}).items()
+        if name not in assigned
+        for value in _values(field_schema)
+    ]
 
 
 def _values(schema: Mapping[str, Any]) -> list[str]:

@@ -9,7 +9,8 @@ from agentworld_core.messages import Directory
 
 def diff_directories(one: Directory | None, other: Directory) -> list[dict[str, str | None]]:
     """Returns what differs between two directories, fact by fact; all of the other one where there is none."""
-    before, after = {} if one is None else _contents(one), _contents(other)
+    before = {} if one is None else _contents(one)
+    after = _contents(other)
     return [
         {"what": name, "before": before.get(name), "after": after.get(name)}
         for name in sorted(before.keys() | after.keys())

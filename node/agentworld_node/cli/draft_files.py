@@ -64,7 +64,8 @@ def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> An
     facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
     if isinstance(draft.document, Genesis) and draft.is_final:
         facts["genesis_hash"] = genesis_hash(draft.document)
-        then += f"\n{ONE_GENESIS}" if draft.is_shared else ""
+        if draft.is_shared:
+            then += f"\n{ONE_GENESIS}"
 
     def for_people() -> None:
         print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])

@@ -45,4 +45,6 @@ def sentence(event: Mapping[str, Any]) -> str:
 
 
 def _field_text(name: str, value: Any) -> str:
-    return value_text(value, limit=None if name in _WHOLE else MAX_VALUE) if name else value_text(value)
+    if not name:
+        return value_text(value)
+    return value_text(value, limit=None if name in _WHOLE else MAX_VALUE)

@@ -27,7 +27,9 @@ def governance_signers(files: Sequence[Path], gateway: str, directory: Directory
     if not files and folder is None:
         remedy = "give --key with a governance key file; on Kubernetes it is in a Secret such as aurora-governance-g1"
         raise InvalidField("is required: the world behind the gateway does not run here", field="--key", remedy=remedy)
-    found = [key_files.load(path) for path in files] or ([] if folder is None else WorldFolder(folder).all_signers())
+    found = [key_files.load(path) for path in files]
+    if not found and folder is not None:
+        found = WorldFolder(folder).all_signers()
     usable = [entry.key_id for entry in usable_governance(directory, ())]
     chosen = [signer for signer in found if signer.key_id in usable]
     if not chosen:

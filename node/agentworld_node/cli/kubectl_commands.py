@@ -117,12 +117,14 @@ def writer(
         kubectl.run("annotate", "--overwrite", f"{WORLDS}/{name}", f"{TRANSFER_TO}={to}")
         found = _transferred(kubectl, name)
         ended = [event for event in _transfers(kubectl, name) if event["metadata"]["name"] not in before]
-        says = str(ended[-1]["message"]) if ended else ""
-        if ended and ended[-1]["reason"] == reasons.TRANSFER_REFUSED:
-            raise StateMismatch(says)
+        if ended:
+            says = str(ended[-1]["message"])
+            if ended[-1]["reason"] == reasons.TRANSFER_REFUSED:
+                raise StateMismatch(says)
     known = (found.get("status") or {}).get("sequencer") or {}
     holder, term = known.get("holder") or None, known.get("term") or 0
-    says = says or (f"{holder} writes, term {term}" if holder else f"no validator of {name} writes now")
+    if not says:
+        says = f"{holder} writes, term {term}" if holder else f"no validator of {name} writes now"
     return Answer({"world": name, "holder_id": holder, "term": term, "message": says}, lambda: print_line(says))
 
 

@@ -80,7 +80,8 @@ def state_of(
 
 def _other_party(row: Mapping[str, Any]) -> MemberState:
     """Returns the members of another party in one row, as the status has them."""
-    names, phase = ", ".join(row["members"]), "Voting" if row["present"] == row["weight"] else "Away"
+    names = ", ".join(row["members"])
+    phase = "Voting" if row["present"] == row["weight"] else "Away"
     seen = {"party": row["name"], "weight": row["weight"], "height": row["height"]}
     return MemberState(node_id=names, phase=phase, address="", **seen)
 
@@ -97,9 +98,11 @@ def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeSt
     phase = status.get("phase") or ("Unknown" if status.get("pod") else "Pending")
     message = wrong[0]["message"] if wrong else ""
     if phase in _NEEDS_POD and (pod is None or not is_pod_running(pod)):
-        phase, message = "Stopped", "its pod does not run" if pod else "its pod is gone"
+        phase = "Stopped"
+        message = "its pod does not run" if pod else "its pod is gone"
     elif phase == "Voting" and pod is not None and not has_pod_condition(pod, "Ready"):
-        phase, message = "Starting", message or "its pod is not ready"
+        phase = "Starting"
+        message = message or "its pod is not ready"
     return NodeState(
         name=name,
         node_id=item["spec"].get("validatorId") or name,

@@ -113,7 +113,13 @@ def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
     homes = [WorldFolder(world.folder) for world in local_worlds()]
     worlds = [(home, home.genesis()) for home in homes if any("join" in _spec(item) for item in home.manifests())]
     found = [home for home, genesis in worlds if not (new and genesis)]
-    found = found or [home for home, one in worlds if one and invited_to in map(genesis_hash, (one, bare(one)))][:1]
+    if not found:
+        invited = [
+            home
+            for home, genesis in worlds
+            if genesis and invited_to in (genesis_hash(genesis), genesis_hash(bare(genesis)))
+        ]
+        found = invited[:1]
     if len(found) > 1:
         names = ", ".join(home.folder.name for home in found)
         raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"name one of {names}")

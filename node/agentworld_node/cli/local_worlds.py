@@ -118,16 +118,11 @@ def only_running(*, then: str = "down") -> Path:
     near = [folder for folder in running if folder.parent == default_base() or str(folder) == given]
     if len(near) == 1:
         return near[0]
-    remedy = " or ".join(f"`agentworld {then} {words_for(folder)}`" for folder in running)
-    raise NotAvailable(
-        "several worlds run here"
-        if near
-        else "no world runs in the default place"
-        if running
-        else "no world runs here",
-        field="WORLD",
-        remedy=f"use {remedy}" if running else "`agentworld list` shows the worlds there are",
-    )
+    if not running:
+        raise NotAvailable("no world runs here", field="WORLD", remedy="`agentworld list` shows the worlds there are")
+    message = "several worlds run here" if near else "no world runs in the default place"
+    commands = " or ".join(f"`agentworld {then} {words_for(folder)}`" for folder in running)
+    raise NotAvailable(message, field="WORLD", remedy=f"use {commands}")
 
 
 async def node_url(node_id: str) -> str:
@@ -210,12 +205,11 @@ def _folders() -> Iterator[Path]:
     """Yields the folders that may hold a world: of AGENTWORLD_DATA, of the default place, and those that are noted."""
     given = os.environ.get(DATA_VARIABLE)
     noted = [_read_note(path).get("folder") for path in sorted((default_base() / NOTES).glob("*.json"))]
+    candidates = [Path(given)] if given else []
+    candidates += sorted(default_base().glob("*"))
+    candidates += [Path(path) for path in noted if path]
     seen = set()
-    for folder in [
-        *([Path(given)] if given else []),
-        *sorted(default_base().glob("*")),
-        *map(Path, filter(None, noted)),
-    ]:
+    for folder in candidates:
         # A folder of another user, such as one that was made with sudo, cannot be read.
         if os.access(folder, os.R_OK | os.X_OK) and folder.is_dir() and folder.resolve() not in seen:
             seen.add(folder.resolve())

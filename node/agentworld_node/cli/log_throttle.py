@@ -47,9 +47,12 @@ class Repeats(Generic[_Line]):
         found = []
         for kind in self._kinds.values():
             if now - kind.since >= PAUSE_SECONDS:
+                kind.since = now
+                kind.shown = 0
                 if kind.last is not None:
                     found.append((kind.last, kind.total))
-                kind.since, kind.shown, kind.last = now, int(kind.last is not None), None
+                    kind.shown = 1  # The summary line counts toward the limit of the new interval.
+                    kind.last = None
         return found
 
     def end(self) -> list[tuple[_Line, int]]:

@@ -12,5 +12,9 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY
 def format_command(*words: object, gateway: str | None = None, key: Path | None = None) -> str:
     """Returns a command to try next, as a shell takes it: with the gateway and key that this one had to be given."""
     usual = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
-    options = [*(() if key is None else ("--key", key)), *(() if gateway in usual else ("--gateway", gateway))]
+    options: list[object] = []
+    if key is not None:
+        options += ["--key", key]
+    if gateway not in usual:
+        options += ["--gateway", gateway]
     return shlex.join(["agentworld", *map(str, (*words, *options))])

@@ -32,7 +32,8 @@ def describe_time(now: Mapping[str, Any]) -> str:
     fast = "" if now["speed"] == 1 else f"{now['speed']} times as fast"
     if now["paused"]:
         at = "" if now["beat"] is None else f" after beat {now['beat']}"
-        return f"the world is paused{at}{fast and f'; it will run {fast}'}"
+        speed_note = f"; it will run {fast}" if fast else ""
+        return f"the world is paused{at}{speed_note}"
     if now.get("beat_postponed"):
         return "actions are committed, but time stands still because the beat is postponed; see agentworld status"
     if fast and now["beat"] is None:
@@ -55,7 +56,8 @@ async def follow_keys(gateway: str, *, stays: bool) -> None:
                 try:
                     control = supervisor_client(gateway)
                     if wish := _wish_of(key, await control.time({})):
-                        console.print(describe_time(now := await control.time(wish)), style="cyan")
+                        now = await control.time(wish)
+                        console.print(describe_time(now), style="cyan")
                 except AgentWorldError as error:
                     print_error(error, Output.table)
         finally:

@@ -70,7 +70,9 @@ class Choice:
         if self.reading.given and not self.files:
             return str(Path.cwd())
         sources = [item.source for item in self.reading.given if isinstance(item.resource, World)]
-        return str(Path(sources[0]).resolve().parent) if self.files and sources and Path(sources[0]).exists() else ""
+        if self.files and sources and Path(sources[0]).exists():
+            return str(Path(sources[0]).resolve().parent)
+        return ""
 
 
 def choose(name: str | None, files: Sequence[Path], data: Path | None) -> Choice:
@@ -112,7 +114,9 @@ def other_project(choice: Choice) -> str:
     Two projects may call their worlds alike, and a name stands for one folder.
     """
     before = project_of(choice.folder)
-    return before if choice.project and before != choice.project and Path(before or "/nowhere").exists() else ""
+    if not choice.project or before in ("", choice.project):
+        return ""
+    return before if Path(before).exists() else ""
 
 
 def check_project(choice: Choice, *, ask: bool) -> None:

@@ -146,7 +146,8 @@ def world_table(state: WorldState) -> Group:
         (item.node_id, Text(item.phase, style=_STYLES[item.phase]), item.height, item.weight, item.address)
         for item in state.others
     ]
-    tables += [rows_text(["Run by others", "Phase", "Height", "Votes", "Address"], others)] if others else []
+    if others:
+        tables.append(rows_text(["Run by others", "Phase", "Height", "Votes", "Address"], others))
     return Group(title, *tables)
 
 

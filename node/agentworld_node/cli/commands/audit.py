@@ -132,9 +132,12 @@ def _naming_entry(chain: AuditChain | None) -> Iterator[None]:
         yield
     except AgentWorldError as error:
         failed = VerificationFailed(str(error), height=0, cause_code=error.code, place=error.field)
-        failed.field = (
-            "--known" if chain is None else f"entry {chain.sequence + 1}" if chain.sequence else "first entry"
-        )
+        if chain is None:
+            failed.field = "--known"
+        elif chain.sequence:
+            failed.field = f"entry {chain.sequence + 1}"
+        else:
+            failed.field = "first entry"
         raise failed from error
 
 

@@ -107,7 +107,8 @@ def _print_outcome(found: dict[str, Any] | None, names: tuple[str, str]) -> None
             name = brief_text(f"{item['key']} {'.'.join(item['path'])}".strip() or "all of it")
             values = (brief_text(item[side], 48) if side in item else None for side in ("one", "other"))
             lines.append((f"  {name}", *values))
-        lines += [("  … --rows shows more", "", "")] if part["more"] else []
+        if part["more"]:
+            lines.append(("  … --rows shows more", "", ""))
     console.print()
     print_rows(["What became of them", *names], lines)
     if found["more_keys"]:
@@ -143,9 +144,11 @@ def _print_futures(found: Futures, outcome: dict[str, Any] | None, *, sources: t
             f"state root {origin.state_root}; {origin.world_id} has another one if a program gave its agents new keys"
         )
         pairs.append(("both begin with", says))
-    pairs += [("but for", "the keys of agents, as in a program")] if found.other_keys else []
+    if found.other_keys:
+        pairs.append(("but for", "the keys of agents, as in a program"))
     for name, rules in zip(titles, found.modules, strict=True):
-        pairs += [(f"new rules of {name}", ", ".join(rules))] if rules else []
+        if rules:
+            pairs.append((f"new rules of {name}", ", ".join(rules)))
     for module, values in found.parameters.items():
         says = ", ".join(f"{name} is {it[0]} in {one} and {it[1]} in {other}" for name, it in values.items())
         pairs.append(

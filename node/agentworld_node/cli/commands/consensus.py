@@ -35,7 +35,12 @@ async def consensus_status(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY
 def _print(found: Mapping[str, Any]) -> None:
     verdict = found["verdict"]
     idle = verdict["state"] == IDLE
-    style, word = ("red", "stalled") if verdict["stalled"] else ("green", "ok") if idle else ("yellow", "deciding")
+    if verdict["stalled"]:
+        style, word = "red", "stalled"
+    elif idle:
+        style, word = "green", "ok"
+    else:
+        style, word = "yellow", "deciding"
     waited = f" (for {seconds(verdict['waited_ms'])})" if verdict["waited_ms"] and not idle else ""
     console.print(f"[{style}]{word}[/] {escape(verdict['message'])}{waited}")
     print_pairs(f"World {found['world_id']} as {found['node_id']} sees it", _facts(found))

@@ -144,14 +144,18 @@ async def dev(
         workshop = await stack.enter_async_context(_workshop(address, _name_of(files[0]), output))
         if share and (behind := folder_behind(address)):
             links = await invite(behind)
-            print_json(links.document) if output is Output.json else links.show()
+            if output is Output.json:
+                print_json(links.document)
+            else:
+                links.show()
         stack.callback(workshop.begin_again)
         works = [
             workshop.watch(sources, prune=prune),
             workshop.tell(everything=everything or output is Output.json, quiet=quiet),
             workshop.tell_repeats(),
-            *([] if output is Output.json else [follow_keys(address, stays=not world)]),
         ]
+        if output is not Output.json:
+            works.append(follow_keys(address, stays=not world))
         await _until_ended(works, world)
     if world is None:
         _say(output, {"gateway": address}, f"the world at {address} goes on, with the rules that are in force")
@@ -186,11 +190,11 @@ def running_gateway(own: Path) -> str | None:
     It is the file's own, or else the one that all other commands mean when none is named.
     """
     running = [world for world in local_worlds() if world.running]
-    usual = port_here(DEFAULT_GATEWAY)
-    return next(
-        (world.gateway for world in running if world.folder == own),
-        next((world.gateway for world in running if port_here(world.gateway) == usual), None),
-    )
+    for world in running:
+        if world.folder == own:
+            return world.gateway
+    default_port = port_here(DEFAULT_GATEWAY)
+    return next((world.gateway for world in running if port_here(world.gateway) == default_port), None)
 
 
 def _name_of(file: Path) -> str:
@@ -409,9 +413,12 @@ class _Workshop:
                 console.print(f"{source.in_force} stays in force", style="dim")
             return
         module_id = source.module_id = str(module.manifest["module_id"])
-        is_first, source.in_force = not source.in_force, f"{module_id} {version}"
+        is_first = not source.in_force
+        source.in_force = f"{module_id} {version}"
         seconds = round(time.monotonic() - began, 1)
-        says = f"{source.in_force} is in force" + ("" if height is None else f" since height {height} ({seconds} s)")
+        says = f"{source.in_force} is in force"
+        if height is not None:
+            says += f" since height {height} ({seconds} s)"
         self.begin_again()
         found = {"module_id": module_id, "version": version, "height": height, "seconds": seconds}
         _say(self._output, found, Text(says, "green"))
@@ -465,8 +472,11 @@ def _example(module: ModuleFile) -> tuple[str, str] | None:
         manifest = parse_manifest(module.manifest)
         subscriptions, schemas = manifest.subscriptions, actions_of(described_by([(manifest, module.code)], RULES))
         kinds = [kind for item in subscriptions if item.stage != POST_EVENT for kind in item.kinds if "*" not in kind]
-        found = (kinds[0], example(schemas.get(kinds[0], {}))) if kinds else None
-    return None if found is None else (found[0], EXAMPLES.get(found[0]) or json.dumps(found[1]))
+        if not kinds:
+            return None
+        found = kinds[0], example(schemas.get(kinds[0], {}))
+    action_kind, payload = found
+    return action_kind, EXAMPLES.get(action_kind) or json.dumps(payload)
 
 
 def _say(output: Output, document: Any, text: str | Text) -> None:

@@ -52,7 +52,8 @@ async def follow(
         last = min(newest, to or newest) if no_follow else to
         if first > newest:
             what = "no block has been committed yet" if newest == 0 else f"the newest height is {newest}"
-            errors.print(f"[dim]{what}{'' if no_follow else f'; waiting for {first}'}[/]")
+            waiting = "" if no_follow else f"; waiting for {first}"
+            errors.print(f"[dim]{what}{waiting}[/]")
         seen = 0
         async for block in client.events(first, to=last, patience=math.inf, wanted=wanted):
             if output is Output.json:

@@ -112,18 +112,18 @@ def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]
     kept = ", ".join(f"{item.module_id} {item.version}" for item in old)
 
     def for_people() -> None:
-        print_pairs(
-            "Another future",
-            [
-                ("world", name),
-                ("goes on from", f"{chain.world_id}, height {chain.height}"),
-                ("genesis there", chain.genesis_hash),
-                ("state root", chain.state_root),
-                *([("new rules", ", ".join(modules))] if modules else []),
-                *([("old rules", f"{kept} (a file replaces the rules of its own name)")] if modules and kept else []),
-                ("data", shlex.quote(str(folder))),
-            ],
-        )
+        pairs = [
+            ("world", name),
+            ("goes on from", f"{chain.world_id}, height {chain.height}"),
+            ("genesis there", chain.genesis_hash),
+            ("state root", chain.state_root),
+        ]
+        if modules:
+            pairs.append(("new rules", ", ".join(modules)))
+            if kept:
+                pairs.append(("old rules", f"{kept} (a file replaces the rules of its own name)"))
+        pairs.append(("data", shlex.quote(str(folder))))
+        print_pairs("Another future", pairs)
         print_line(f"start it: agentworld up {words_for(folder)}{port}")
         print_line(f"change it while it runs: edit {shlex.quote(str(folder / EDITABLE))}, and `agentworld apply -f` it")
 

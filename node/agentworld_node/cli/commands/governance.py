@@ -231,7 +231,9 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             write_draft(place, draft)  # nodes forget it in a minute, and without a quorum no home takes it from them
         return draft_answer(draft, file[0], "offered")
     draft = write_draft(place, draft)
-    return draft_answer(draft, place, "merged" if folder is None else "waiting", FAILED if folder is None else 0)
+    if folder is None:
+        return draft_answer(draft, place, "merged", FAILED)
+    return draft_answer(draft, place, "waiting")
 
 
 def _public_key(text: str) -> bytes:

@@ -306,8 +306,12 @@ async def publish(
     if active is not None and active.version == published["version"]:
         # The proposal is still made, so that a script can run the same four commands after every commit.
         warnings.append({"path": module_id, "message": f"{active.version} is already active, so nothing will change"})
-    found = {"artifact": artifact, "proposal": number, **({"version": version} if version else {})}
-    return proposed_answer({**found, **({"warnings": warnings} if warnings else {})}, key, gateway)
+    document: dict[str, Any] = {"artifact": artifact, "proposal": number}
+    if version:
+        document["version"] = version
+    if warnings:
+        document["warnings"] = warnings
+    return proposed_answer(document, key, gateway)
 
 
 @command(module_app)

@@ -90,7 +90,9 @@ async def submit(
     is not committed in time, or unknown because no answer came: then the --nonce to repeat the command with is printed.
     """
     if explain:
-        return await _explained(words[0], gateway) if words else Answer({}, lambda: typer.echo(context.get_help()))
+        if words:
+            return await _explained(words[0], gateway)
+        return Answer({}, lambda: typer.echo(context.get_help()))
     first = nonce or time.time_ns() // 1000
     _check_nonce(first)
     signer = None if key is None else key_files.load(key)
@@ -101,7 +103,8 @@ async def submit(
         genesis = await client.genesis()
         wanted = await _as_described(client, wanted, may_be_repeated=nonce is not None)
         agent = agent or _login_name()
-        signer, is_kept = signer or kept(agent, genesis), signer is None
+        is_kept = signer is None
+        signer = signer or kept(agent, genesis)
         if is_kept and nonce is None and wanted[0][0] != AGENT_REGISTER and not await client.value(f"left/{agent}"):
             await ConnectedAgent(client, _actor(signer, genesis, agent, first=first - 1)).register()
         actor = _actor(signer, genesis, agent, first=first)
@@ -159,7 +162,9 @@ class _Typed(str):
         )
         if types in ("integer", ["integer", "null"]) and _INTEGER.fullmatch(self):
             return int(self)  # JSON has neither leading zeros nor a plus sign
-        return str(self) if is_text or not _JSON.fullmatch(self) else _parse_payload(self, name)
+        if is_text or not _JSON.fullmatch(self):
+            return str(self)
+        return _parse_payload(self, name)
 
 
 async def _as_described(

@@ -128,6 +128,14 @@ def _lasting(stream: TextIO) -> TextIO:
     return io.TextIOWrapper(output, encoding=stream.encoding, errors=stream.errors, line_buffering=True)
 
 
+def _create_view(output: Output) -> JsonView | LiveView | PlainView:
+    if output is Output.json:
+        return JsonView()
+    if console.is_terminal:
+        return LiveView()
+    return PlainView(print_line)
+
+
 async def _supervise(choice: Choice, port: int | None, output: Output, *, share: bool = False) -> None:
     folder, reading = choice.folder, choice.reading
     home = WorldFolder(folder)
@@ -135,7 +143,7 @@ async def _supervise(choice: Choice, port: int | None, output: Output, *, share:
     new = not home.genesis_file.exists()
     log_to(folder / "supervisor.log")
     sys.stdout, sys.stderr = _lasting(sys.stdout), _lasting(sys.stderr)
-    view = JsonView() if output is Output.json else LiveView() if console.is_terminal else PlainView(print_line)
+    view = _create_view(output)
     supervisor = Supervisor(folder, port=port, on_state=view.show)
 
     def ready(applied: Applied) -> None:
@@ -181,8 +189,10 @@ def _start_detached(
     words = [sys.executable, "-m", "agentworld_node", "up", "--data", str(folder.absolute())]
     given = [path if path == STANDARD_INPUT else path.absolute() for path in files]
     words += [part for path in given for part in ("--filename", str(path))]
-    words += [] if port is None else ["--port", str(port)]
-    words += ["--share"] if share else []
+    if port is not None:
+        words += ["--port", str(port)]
+    if share:
+        words.append("--share")
     (folder / OUT).unlink(missing_ok=True)
     # Appending, so that it can be cut while it is written to.
     with (folder / OUT).open("ab") as out, tempfile.TemporaryFile(dir=folder) as typed:
@@ -195,7 +205,8 @@ def _start_detached(
 
 
 def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
-    print_applied((), [notice] if (notice := native_notice()) else [])
+    if notice := native_notice():
+        print_applied((), [notice])
     if read_settings(WorldFolder(Path(state.data)).settings_file).gateway.page:
         print_line(f"\nSee the world in a browser: {state.gateway}\n")
     data = shlex.quote(state.data)
@@ -230,7 +241,8 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
         variables[DATA_VARIABLE] = shlex.quote(state.data)
     lines = [f"export {' '.join(f'{name}={value}' for name, value in variables.items())}"] if variables else []
     if new:
-        lines += [] if Path(KEY_FILE).exists() else [f"agentworld keys generate {KEY_FILE}"]
+        if not Path(KEY_FILE).exists():
+            lines.append(f"agentworld keys generate {KEY_FILE}")
         lines.append(
             f"agentworld submit --key {KEY_FILE} --agent ada"
             """ agent.register '{"position": [0, 0]}' agent.move '{"to": [3, 4]}'"""
