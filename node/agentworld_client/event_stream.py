@@ -21,6 +21,7 @@ from agentworld_client.errors import (
 )
 from agentworld_client.events import EVERYTHING, EventFilter
 from agentworld_client.transport import LONGEST_PAUSE, SHORTEST_PAUSE, HttpTransport, log, read_body
+from agentworld_core.backoff import Backoff
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, WrongWorld
 from agentworld_core.messages import Genesis
@@ -47,7 +48,8 @@ class EventStreams:
             if patience is None
             else patience
         )
-        bearable, delay = self._transport.patience, SHORTEST_PAUSE
+        bearable = self._transport.patience
+        backoff = Backoff(initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
         refused: set[str] = set()
         while to is None or first <= to:
             url = self._transport.url  # which other requests of this client may change
@@ -61,7 +63,8 @@ class EventStreams:
                 async with aclosing(self._stream(url, stream.resumes_at, to, asked)) as documents:
                     async for document in documents:
                         is_new = stream.take(url, document)
-                        bearable, delay = lasting, SHORTEST_PAUSE
+                        bearable = lasting
+                        backoff.reset()
                         if isinstance(document, dict) and is_new:
                             if (block := wanted.block(document)) is not None:
                                 yield block
@@ -69,13 +72,13 @@ class EventStreams:
                                 return
             except (GatewayError, NotAvailable, WrongWorld) as error:
                 waited = stream.lose(url, error)
-                delay = max(delay, error.retry_after_ms / 1000)
+                backoff.delay = max(backoff.delay, error.retry_after_ms / 1000)
                 if not error.retryable:
                     refused.add(url)
-                if refused.issuperset(self._transport.urls) or waited + delay > bearable:
+                if refused.issuperset(self._transport.urls) or waited + backoff.delay > bearable:
                     raise
-            await asyncio.sleep(delay)
-            delay = min(delay * 2, LONGEST_PAUSE)
+            await asyncio.sleep(backoff.delay)
+            backoff.increase()
             if self._transport.url == url:
                 self._transport.fail_over()
             while self._transport.url in refused:

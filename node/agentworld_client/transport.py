@@ -24,6 +24,7 @@ from agentworld_client.errors import (
     refusal,
     unreachable,
 )
+from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import Paused
 
 # Programs configure this logger by the name of the public module.
@@ -92,16 +93,19 @@ class HttpTransport:
         self, method: str, path: str, *, data: bytes | None = None, headers: Mapping[str, str] = ACCEPT_CBOR
     ) -> bytes:
         deadline = asyncio.get_running_loop().time() + self.patience
-        delay = SHORTEST_PAUSE
+        failures = 0
         while True:
             try:
                 answer = await self.request_once(self.url, method, path, data=data, headers=headers)
             except (GatewayError, GatewayUnreachable) as error:
+                failures += 1
                 now = asyncio.get_running_loop().time()
                 if error.code == Paused.code and self.patience:  # a pause uses up no patience, however long it is
                     if now > self._paused_at + _NEW_PAUSE_SECONDS:
                         log.warning("the world is paused; actions wait until it goes on")
-                    self._paused_at, delay = now, SHORTEST_PAUSE
+                    self._paused_at = now
+                    failures = 1
+                delay = backoff_delay(failures, initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
                 pause = max(delay * self._jitter.uniform(0.5, 1.0), error.retry_after_ms / 1000)
                 if not error.retryable or now + pause > max(deadline, self._paused_at + self.patience):
                     raise
@@ -113,7 +117,6 @@ class HttpTransport:
                 return answer
             self.retries += 1
             await asyncio.sleep(pause)
-            delay = min(delay * 2, LONGEST_PAUSE)
             self.fail_over()
 
     async def request_once(

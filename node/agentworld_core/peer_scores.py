@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 
+from agentworld_core.backoff import backoff_delay
 from agentworld_core.dataclass import dataclass
 
 FORGET_AFTER_MS = 600_000
@@ -130,4 +131,4 @@ def _next_mark(known: Mark | None, now_ms: int, why: str, lengths_ms: tuple[int,
     # Failures count together only while the last one is fresh: a peer that was mended begins with a short pause.
     count = 1 if known is None or known.until_ms + FORGET_AFTER_MS < now_ms else known.count + 1
     first, longest = lengths_ms
-    return Mark(count, now_ms + min(first * 2 ** min(count - 1, 10), longest), why)
+    return Mark(count, now_ms + backoff_delay(count, initial=first, maximum=longest), why)

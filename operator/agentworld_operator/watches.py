@@ -17,6 +17,7 @@ from typing import Any
 
 import kopf
 
+from agentworld_core.backoff import Backoff
 from agentworld_core.manifests.resources import GROUP
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_operator.controller import Controller, Scope
@@ -38,7 +39,7 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
     token. Each watched namespace therefore has its own kopf.
     """
     loop = asyncio.get_running_loop()
-    pause = FIRST_PAUSE
+    backoff = Backoff(initial=FIRST_PAUSE, maximum=LONGEST_PAUSE)
 
     def on_event(kind: str, event: str, obj: dict[str, Any]) -> None:
         loop.call_soon_threadsafe(controller.on_event, kind, event, obj)
@@ -53,10 +54,10 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
         except Exception as error:  # noqa: BLE001 - whatever ended the watches, they have to begin again
             log.warning("the watches of %s have ended: %s: %s", scope, type(error).__name__, error)
         if loop.time() - began > 2 * LONGEST_PAUSE:
-            pause = FIRST_PAUSE
-        log.info("the watches of %s begin again in %.0f s", scope, pause)
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, LONGEST_PAUSE)
+            backoff.reset()
+        log.info("the watches of %s begin again in %.0f s", scope, backoff.delay)
+        await asyncio.sleep(backoff.delay)
+        backoff.increase()
 
 
 async def _until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:

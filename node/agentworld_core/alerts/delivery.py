@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from agentworld_core.backoff import backoff_delay
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import DeliverySpec
 
@@ -59,4 +60,4 @@ def pause_ms(failures: int, spec: DeliverySpec, *, chance: float) -> int:
 
     ``chance`` lies between 0 and 1: receivers that come back are not met by all senders at once.
     """
-    return round(chance * min(spec.max_backoff_ms, spec.backoff_ms << min(failures - 1, 32)))
+    return round(chance * backoff_delay(failures, initial=spec.backoff_ms, maximum=spec.max_backoff_ms))

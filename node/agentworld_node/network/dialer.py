@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Container, Coroutine, Sequence
 from concurrent.futures import Future
 from typing import Any
 
+from agentworld_core.backoff import Backoff
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.network.handlers import Counters
 from agentworld_node.network.interface import Peer, split_address
@@ -107,7 +108,8 @@ class Dialer:
 
     async def _keep(self, target: _Target) -> None:
         head_start = _HEAD_START if target.peer_id and self._own > target.peer_id else 0.0
-        delay, now = _FIRST_DELAY, asyncio.get_running_loop().time
+        backoff = Backoff(initial=_FIRST_DELAY, maximum=_MOST_DELAY)
+        now = asyncio.get_running_loop().time
         await target.pause(head_start)
         while True:
             if target.peer_id not in self._connected and target.peer.addresses:
@@ -118,9 +120,9 @@ class Dialer:
             while target.peer_id in self._connected:
                 await target.pause(None)
             if now() - since > _STABLE_SECONDS:
-                delay = _FIRST_DELAY
-            await target.pause(delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - spreads dials
-            delay = min(2 * delay, _MOST_DELAY)
+                backoff.reset()
+            await target.pause(backoff.delay * random.uniform(0.5, 1.0) + head_start)  # noqa: S311 - spreads dials
+            backoff.increase()
 
     async def _try(self, target: _Target) -> bool:
         for address in target.peer.addresses:

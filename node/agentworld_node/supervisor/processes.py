@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from agentworld_client.util.os_errors import explained
+from agentworld_core.backoff import Backoff
 from agentworld_core.errors import NotAvailable
 from agentworld_node.supervisor.world_dir import write_file
 
@@ -96,7 +97,7 @@ class NodeProcess:
 
     async def _keep_running(self) -> None:
         """Runs the node again and again; an error is kept in ``trouble``, and ends nothing."""
-        backoff = FIRST_BACKOFF_SECONDS
+        backoff = Backoff(initial=FIRST_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         loop = asyncio.get_running_loop()
         while not self._stopping.is_set():
             started, said_before = loop.time(), _size(self.log_file)
@@ -112,12 +113,13 @@ class NodeProcess:
             if self._stopping.is_set():
                 return
             steady = loop.time() - started > STEADY_SECONDS
-            backoff = FIRST_BACKOFF_SECONDS if steady else backoff
+            if steady:
+                backoff.reset()
             self.is_stuck = not steady and (trouble == self.trouble or _DAMAGE.search(trouble) is not None)
             self.trouble = trouble
-            log.warning("node %s %s; it is started again in %.1f s", self.node_id, self.trouble, backoff)
-            await asyncio.sleep(backoff)
-            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
+            log.warning("node %s %s; it is started again in %.1f s", self.node_id, self.trouble, backoff.delay)
+            await asyncio.sleep(backoff.delay)
+            backoff.increase()
 
     async def _run_once(self) -> int:
         """Starts the node and returns how it has ended."""

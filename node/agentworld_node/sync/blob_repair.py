@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
+from agentworld_core.backoff import Backoff
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_node.ledger.ledger import Ledger
@@ -57,15 +58,15 @@ class BlobHealer:
             self._found.set()
 
     async def _run(self) -> None:
-        pause = FIRST_RETRY_SECONDS
+        backoff = Backoff(initial=FIRST_RETRY_SECONDS, maximum=RETRY_SECONDS)
         while True:
             await self._found.wait()
             self._found.clear()
             if await self._heal(list(self._damaged)):
-                pause = FIRST_RETRY_SECONDS
+                backoff.reset()
             else:
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, RETRY_SECONDS)
+                await asyncio.sleep(backoff.delay)
+                backoff.increase()
 
     async def _heal(self, damaged: Sequence[str]) -> bool:
         """Fetches blobs; False when some of them could not be had, which it notes."""
