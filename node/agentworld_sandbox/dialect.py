@@ -478,15 +478,6 @@ def _say_payloads(edits: _Edits, tree: ast.Module) -> None:
             edits.add_argument(call, f"payload={payload!r}".encode())
 
 
-def without_docstrings(text: bytes) -> bytes:
-    """Return a file with ``pass`` in place of its docstrings, which would stay in the memory that a module stores."""
-    edits = _Edits(text)
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and isinstance(node.value.value, str):
-            edits.put(edits.start(node), b"pass", instead=edits.end(node) - edits.start(node))
-    return edits.done()
-
-
 def adapted(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
     """Returns a script without its comments, and with other words for what the interpreter does not know.
 
