@@ -166,13 +166,13 @@ class _MembershipReconciler:
     """One pass; every step returns its result, and ``run`` puts them together."""
 
     def __init__(self, home: Backend, seen: Observation):
-        self._home = home
-        self._seen = seen
+        self._backend = home
+        self._observation = seen
         self._topology = seen.topology
         self._keys = {key.name: key for key in keys_in_use(seen.topology)}
         self._validators = [node for node in seen.topology.nodes if node.kind == "validator"]
         self._history = History()
-        self._elsewhere: list[str] = []
+        self._remote_members: list[str] = []
         self._reports = {
             name: NodeReport(
                 epoch=status.directory.epoch,
@@ -188,20 +188,22 @@ class _MembershipReconciler:
 
     async def run(self, before: MembershipResult, *, acting: bool) -> MembershipResult:
         # 1. Follow the directories.
-        signed = self._home.signed()
-        proven = await self._directory_in_force(before)
+        signed = self._backend.signed()
+        proven = await self._fetch_active_directory(before)
         behind = proven is not None and self._is_behind(proven)
         current = None if behind else proven
         if current is not None:
-            signed = replace(signed, revocations=self._own(current, signed.revocations, before.statements))
+            signed = replace(
+                signed, revocations=self._verify_stored_revocations(current, signed.revocations, before.statements)
+            )
         lost = tuple(item for item in before.wrong_keys if item[0] in before.lost)
         if current is not None and acting:
-            lost = await self._recover(current, signed.revocations)
+            lost = await self._recover_keys(current, signed.revocations)
         found = MembershipResult(
             directory=proven,
             behind=behind,
             history=self._history,
-            elsewhere=tuple(self._elsewhere),
+            elsewhere=tuple(self._remote_members),
             wrong_keys=lost,
             lost=tuple(name for name, _ in lost),
             active={name: self._active_key(name, current) for name in self._keys},
@@ -209,11 +211,11 @@ class _MembershipReconciler:
             statements=signed.revocations,
         )
         if current is not None:
-            return await self._step(current, found, before, signed, acting=acting)
+            return await self._reconcile_with_directory(current, found, before, signed, acting=acting)
         found = replace(found, revocations=RevocationPlan(unknown=self._still_unknown(before)))
-        if acting and self._seen.genesis is not None:
+        if acting and self._observation.genesis is not None:
             # Validators start with a key folder, before any of them can name a directory.
-            return replace(found, active=await self._write_key_folders(found.active, ()))
+            return replace(found, active=await self._write_key_directories(found.active, ()))
         return found
 
     def _still_unknown(self, before: MembershipResult) -> tuple[str, ...]:
@@ -221,11 +223,11 @@ class _MembershipReconciler:
 
         Without this, a mistyped id would count as a pending revocation whenever no node answers.
         """
-        unknown = {*before.revocations.unknown, *self._seen.unknown_key_ids}.difference(self._key_ids())
+        unknown = {*before.revocations.unknown, *self._observation.unknown_key_ids}.difference(self._key_ids())
         listed = dict.fromkeys(entry.key_id for key in self._topology.keys for entry in key.spec.revoked)
         return tuple(key_id for key_id in listed if key_id in unknown)
 
-    async def _step(
+    async def _reconcile_with_directory(
         self,
         current: Directory,
         found: MembershipResult,
@@ -235,8 +237,8 @@ class _MembershipReconciler:
         acting: bool,
     ) -> MembershipResult:
         # 2. Revoke.
-        statements = {**signed.revocations, **await self._learned(current, signed.revocations)}
-        collector = self._collector(current, before, acting=acting)
+        statements = {**signed.revocations, **await self._fetch_unknown_revocations(current, signed.revocations)}
+        collector = self._create_collector(current, before, acting=acting)
         others = await collector.of_others(statements)
         complete = [draft.document for draft in others if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
@@ -244,9 +246,9 @@ class _MembershipReconciler:
             found,
             statements=statements,
             revocations=plan_revocations(
-                self._topology.keys, current, statements, made=self._key_ids(), present=self._present(current)
+                self._topology.keys, current, statements, made=self._key_ids(), present=self._present_members(current)
             ),
-            refused_directory=before.refused_directory if self._seen.now_ms < before.refused_until_ms else None,
+            refused_directory=before.refused_directory if self._observation.now_ms < before.refused_until_ms else None,
             refused_until_ms=before.refused_until_ms,
         )
         if acting:
@@ -259,37 +261,37 @@ class _MembershipReconciler:
             found = replace(found, pending=collector.signed_since(signed.directory, found.statements))
         if found.pending is None:
             found = replace(found, pending=next((item for item in complete if isinstance(item, Directory)), None))
-        plan = plan_membership(self._inputs(current, found))
+        plan = plan_membership(self._plan_inputs(current, found))
         found = replace(found, plan=plan)
         # 4. to 6. Change keys, publish the next directory, write key folders.
         if not acting:
             return found
-        found = await self._carry_out(current, found, plan, collector)
+        found = await self._apply_plan(current, found, plan, collector)
         mine = [draft.file_name for draft in found.unsigned]
         waiting = (*found.unsigned, *(draft for draft in others if draft.lacks() and draft.file_name not in mine))
         await collector.keep(waiting, found.statements)
         return replace(found, unsigned=waiting)
 
-    def _collector(self, current: Directory, before: MembershipResult, *, acting: bool) -> SignatureCollector:
+    def _create_collector(self, current: Directory, before: MembershipResult, *, acting: bool) -> SignatureCollector:
         if not is_shared(current):
-            return SignatureCollector(self._home, self._topology, current, before.unsigned)
+            return SignatureCollector(self._backend, self._topology, current, before.unsigned)
         cosigner = Cosigner(
             party=self._topology.party,
             current=current,
             history=self._history,
             revoked=[item.key_id for item in current.revoked],
-            signers=governance_signers(self._home, self._topology) if acting else [],
+            signers=governance_signers(self._backend, self._topology) if acting else [],
             key_ids=self._key_ids(),
-            peer_ids=list(self._seen.peer_ids.values()),
-            now_ms=self._seen.now_ms,
+            peer_ids=list(self._observation.peer_ids.values()),
+            now_ms=self._observation.now_ms,
         )
-        return PartySignatureCollector(self._home, self._topology, cosigner, before.unsigned, sorted(self._reports))
+        return PartySignatureCollector(self._backend, self._topology, cosigner, before.unsigned, sorted(self._reports))
 
     # Step 1: the directory in force, and what follows from it
 
-    async def _directory_in_force(self, before: MembershipResult) -> Directory | None:
+    async def _fetch_active_directory(self, before: MembershipResult) -> Directory | None:
         """Returns the newest directory that a node proves, None when no node does; notes history and who runs whom."""
-        genesis = self._seen.genesis
+        genesis = self._observation.genesis
         if genesis is None:
             return None
         current = before.directory or genesis.directory
@@ -298,13 +300,13 @@ class _MembershipReconciler:
             try:
                 while current.epoch < report.epoch:
                     earlier = current
-                    current = await follow_directories(self._home.client(name), earlier, earlier.epoch + 1)
+                    current = await follow_directories(self._backend.client(name), earlier, earlier.epoch + 1)
                     self._history = self._history.then(earlier, current)
             except AgentWorldError as error:
                 log.warning("the directories of node %s: %s", name, error)
             else:
-                held = {*self._key_ids(), *self._seen.peer_ids.values(), *self._seen.kept_key_ids}
-                self._elsewhere = members_elsewhere(self._topology, genesis.directory, current, held)
+                held = {*self._key_ids(), *self._observation.peer_ids.values(), *self._observation.kept_key_ids}
+                self._remote_members = members_elsewhere(self._topology, genesis.directory, current, held)
                 return current
         return None
 
@@ -315,52 +317,52 @@ class _MembershipReconciler:
         """
         if is_shared(proven) and not any(report.in_sync for report in self._reports.values()):
             return True
-        heights = [status.head.height for status in self._seen.statuses.values()]
-        return max(heights, default=0) < self._seen.members_known_at
+        heights = [status.head.height for status in self._observation.statuses.values()]
+        return max(heights, default=0) < self._observation.members_known_at
 
-    async def _recover(self, current: Directory, revoked: Collection[str]) -> tuple[tuple[str, InvalidField], ...]:
+    async def _recover_keys(self, current: Directory, revoked: Collection[str]) -> tuple[tuple[str, InvalidField], ...]:
         """Has copies taken up of keys that nodes trust and this home has lost; returns which it has not, and why."""
-        wrong = [(node.key, _taken(node.node_id)) for node in self._validators if node.node_id in self._elsewhere]
-        for name, trusted in self._lost(current, revoked).items():
+        wrong = [(node.key, _taken(node.node_id)) for node in self._validators if node.node_id in self._remote_members]
+        for name, trusted in self._find_lost_keys(current, revoked).items():
             try:
-                await self._home.recover(self._keys[name], trusted)
+                await self._backend.recover(self._keys[name], trusted)
             except InvalidField as error:
                 if is_shared(current) and name in self._topology.governance_keys:
                     error.remedy = _NAME_TAKEN.format(party=self._topology.party)
                 wrong.append((name, error))
         return tuple(wrong)
 
-    def _lost(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
+    def _find_lost_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
         """Returns the keys that nodes trust, newest first, of each MembershipKey of which none of them is here."""
         found = {}
-        for node in [node for node in self._validators if node.node_id not in self._elsewhere]:
+        for node in [node for node in self._validators if node.node_id not in self._remote_members]:
             member = find_member(current, node.node_id)
             trusted = [key for key in member.keys if key.key_id not in revoked] if member is not None else []
-            held = [signer.key_id for signer in self._home.signers(node.key).values()]
+            held = [signer.key_id for signer in self._backend.signers(node.key).values()]
             if not any(key.key_id in held for key in trusted):
                 found[node.key] = trusted
-        found |= self._lost_governance(current, revoked)
+        found |= self._find_lost_governance_keys(current, revoked)
         newest_first = {name: sorted(keys, key=lambda key: -key.generation) for name, keys in found.items()}
         return {name: keys for name, keys in newest_first.items() if keys}
 
-    def _lost_governance(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
+    def _find_lost_governance_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
         """Returns the same for governance, empty while those that are left can sign: they bring in others.
 
         No directory says whose a key is. It was that of who has signed with it, and where nobody is known to have, it
         may be that of everybody who has none.
         """
-        names, _ = governance_names(self._home, self._topology)
+        names, _ = governance_names(self._backend, self._topology)
         trusted = [key for key in current.governance if key.key_id not in revoked]
         unknown = [key for key in trusted if key.key_id not in names]
         if is_shared(current):
             own = governance_keys(current).get(self._topology.party)
             name = self._topology.governance_keys[0]
-            held = [signer.key_id for signer in self._home.signers(name).values()]
+            held = [signer.key_id for signer in self._backend.signers(name).values()]
             return {name: [key for key in trusted if key.key_id == own and own not in held]}
         if len(trusted) - len(unknown) >= current.governance_threshold:
             return {}
         having = {names[key.key_id] for key in trusted if key not in unknown}
-        rings = {name: self._home.ring(name) for name in self._topology.governance_keys if name in self._keys}
+        rings = {name: self._backend.ring(name) for name in self._topology.governance_keys if name in self._keys}
         nobodys = [key for key in unknown if all(key.key_id != ring.active_key_id for ring in rings.values())]
         lost = {}
         for name, ring in rings.items():
@@ -373,7 +375,7 @@ class _MembershipReconciler:
 
     def _active_key(self, name: str, current: Directory | None) -> str:
         """Returns the key id that a MembershipKey signs with, empty before the first."""
-        ring = self._home.ring(name)
+        ring = self._backend.ring(name)
         if ring.active_key_id:
             return ring.active_key_id
         node = node_of_key(self._topology, name)
@@ -381,7 +383,7 @@ class _MembershipReconciler:
             # A running node keeps the keys of a folder that was deleted: until it trusts others it must not lose them.
             report = self._reports.get(node.name)
             return "" if report is None else report.active_key_id
-        directory = current or (self._seen.genesis.directory if self._seen.genesis else None)
+        directory = current or (self._observation.genesis.directory if self._observation.genesis else None)
         trusted = [entry.key_id for entry in directory.governance] if directory else []
         return next((item.key_id for item in reversed(ring.generations) if item.key_id in trusted), "")
 
@@ -390,7 +392,7 @@ class _MembershipReconciler:
 
         A node reads its identity when it starts. If the directory were ahead of it, others would drop all it says.
         """
-        found = dict(self._seen.peer_ids)
+        found = dict(self._observation.peer_ids)
         for node in self._validators:
             member = find_member(current, node.node_id) if current is not None else None
             report = self._reports.get(node.name)
@@ -402,31 +404,31 @@ class _MembershipReconciler:
 
     def _key_ids(self) -> list[str]:
         """Returns the ids of all keys that the MembershipKeys of the world have had."""
-        return [item.key_id for key in self._topology.keys for item in self._home.ring(key.name).generations]
+        return [item.key_id for key in self._topology.keys for item in self._backend.ring(key.name).generations]
 
-    def _present(self, current: Directory) -> list[str]:
+    def _present_members(self, current: Directory) -> list[str]:
         """Returns the validators that can decide now."""
         reports = self._reports
         own = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
-        return [*own, *self._others(current)]
+        return [*own, *self._remote_reports(current)]
 
-    def _others(self, current: Directory) -> dict[str, NodeReport]:
+    def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:
         """Returns the members that others run and that are in step, each with the epoch of a node that sees it so."""
         return {
             name: NodeReport(epoch=status.directory.epoch, in_sync=True)
-            for status in sorted(self._seen.statuses.values(), key=lambda status: status.directory.epoch)
+            for status in sorted(self._observation.statuses.values(), key=lambda status: status.directory.epoch)
             for name in in_step([status], current)
-            if name in self._elsewhere
+            if name in self._remote_members
         }
 
-    def _own(
+    def _verify_stored_revocations(
         self, current: Directory, stored: Mapping[str, Revocation], proven: Mapping[str, Revocation]
     ) -> dict[str, Revocation]:
         """Returns the revocations of this home that governance has signed: others may write to where they are stored.
 
         A key that has signed one may have been replaced before a directory listed it, so former keys count too.
         """
-        rings = [self._home.ring(key.name) for key in self._topology.keys if key.spec.purpose == "Governance"]
+        rings = [self._backend.ring(key.name) for key in self._topology.keys if key.spec.purpose == "Governance"]
         former = [entry for ring in rings for entry in ring.generations]
         known = {entry.key_id: entry.public_key for entry in (*former, *current.governance)}
         listed = set(current.revoked)
@@ -444,7 +446,7 @@ class _MembershipReconciler:
             found[key_id] = item
         return found
 
-    async def _learned(self, current: Directory, known: Collection[str]) -> dict[str, Revocation]:
+    async def _fetch_unknown_revocations(self, current: Directory, known: Collection[str]) -> dict[str, Revocation]:
         """Returns the revocations that nodes hold and this home does not: governance gave them to a node itself.
 
         Each must prove itself under the directory in force; no node is believed that a key is revoked.
@@ -454,7 +456,7 @@ class _MembershipReconciler:
             if all(key_id in known or key_id in found for key_id in report.revoked):
                 continue
             try:
-                received = (await self._home.client(name).revocations()).statements
+                received = (await self._backend.client(name).revocations()).statements
             except AgentWorldError as error:
                 log.warning("the revocations of node %s: %s", name, error)
                 continue
@@ -484,7 +486,7 @@ class _MembershipReconciler:
                 world_id=current.world_id,
                 key_id=key_id,
                 reason=request.entry.reason,
-                revoked_at_ms=self._seen.now_ms,
+                revoked_at_ms=self._observation.now_ms,
                 requester_id=request.key,
                 signatures=(),
             )
@@ -503,7 +505,7 @@ class _MembershipReconciler:
                 continue
             statements[key_id] = statement
             log.warning("key %s of %s is revoked: %s", key_id, request.key, request.entry.reason)
-        await self._home.store(replace(signed, revocations=statements))
+        await self._backend.store(replace(signed, revocations=statements))
         refusals = await self._publish_revocations(current, statements)
         lacking = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
         has_signed = len(statements) > len(found.statements)
@@ -538,7 +540,7 @@ class _MembershipReconciler:
         ]
         refusals = await asyncio.gather(
             *(
-                _refusal(name, self._home.client(name).publish_revocation(item, force=item.key_id in forced))
+                _refusal(name, self._backend.client(name).publish_revocation(item, force=item.key_id in forced))
                 for name, item in missing
             )
         )
@@ -547,19 +549,19 @@ class _MembershipReconciler:
 
     # Step 3: the plan
 
-    def _inputs(self, current: Directory, found: MembershipResult) -> MembershipInputs:
+    def _plan_inputs(self, current: Directory, found: MembershipResult) -> MembershipInputs:
         reports = self._reports
         # A lost key gets a successor as long as governance can sign that nodes trust it.
         governs = all(self._keys[name].spec.purpose == "Validator" for name in found.lost)
-        taken = [node.key for node in self._validators if node.node_id in self._elsewhere]
+        taken = [node.key for node in self._validators if node.node_id in self._remote_members]
         own = [node for node in self._validators if node.name in reports and node.key not in taken]
         return MembershipInputs(
             topology=self._topology,
             current=current,
             pending=found.pending,
-            reports=self._others(current) | {node.node_id: reports[node.name] for node in own},
+            reports=self._remote_reports(current) | {node.node_id: reports[node.name] for node in own},
             rings={
-                name: replace(self._home.ring(name), active_key_id=found.active[name])
+                name: replace(self._backend.ring(name), active_key_id=found.active[name])
                 for name in self._keys
                 if name not in taken and (name not in found.lost or governs)
             },
@@ -569,13 +571,13 @@ class _MembershipReconciler:
             revoked=_revoked(current, found.statements),
             replace_first=found.revocations.replace_first,
             lost=found.lost,
-            elsewhere=self._elsewhere,
-            now_ms=self._seen.now_ms,
+            elsewhere=self._remote_members,
+            now_ms=self._observation.now_ms,
         )
 
     # Steps 4 to 6: keys, the next directory, key folders
 
-    async def _carry_out(
+    async def _apply_plan(
         self, current: Directory, found: MembershipResult, plan: UpkeepPlan, collector: SignatureCollector
     ) -> MembershipResult:
         """Does what the plan asks for; whatever fails is tried again in the next pass."""
@@ -583,14 +585,16 @@ class _MembershipReconciler:
         due = []
         wrong = list(found.wrong_keys)
         for name, rotation in plan.rotations.items():
-            await self._home.save_rotation(name, rotation.progress, active[name])
+            await self._backend.save_rotation(name, rotation.progress, active[name])
             if isinstance(rotation.step, Wait):
                 due.append(rotation.step.until_ms)
-            due.append(next_rotation_ms(self._keys[name].spec, self._home.ring(name), now_ms=self._seen.now_ms))
+            due.append(
+                next_rotation_ms(self._keys[name].spec, self._backend.ring(name), now_ms=self._observation.now_ms)
+            )
         for name, generation in plan.make:
             log.info("make generation %d of key %s", generation, name)
             try:
-                await self._home.make_key(self._keys[name], generation)
+                await self._backend.make_key(self._keys[name], generation)
             except InvalidField as error:
                 wrong.append((name, error))
         for name, key_id in plan.switch:
@@ -602,10 +606,10 @@ class _MembershipReconciler:
             due_ms=tuple(until for until in due if until is not None),
         )
         found = await self._publish_directory(current, found, plan.publish, collector)
-        active = await self._write_key_folders(active, plan.rotations.values())
+        active = await self._write_key_directories(active, plan.rotations.values())
         for name, key_id in plan.ended:
             # No node finds it in its key folder any more.
-            await self._home.destroy_keys(name, [key_id])
+            await self._backend.destroy_keys(name, [key_id])
         return replace(found, active=active)
 
     async def _publish_directory(
@@ -620,7 +624,9 @@ class _MembershipReconciler:
         announced = any(report.pending_epoch > current.epoch for report in self._reports.values())
         if changes is not None and found.pending is None and not announced and found.refused_directory is None:
             try:
-                proposed = collector.directory(build_next(current, changes, now_ms=self._seen.now_ms), found.statements)
+                proposed = collector.directory(
+                    build_next(current, changes, now_ms=self._observation.now_ms), found.statements
+                )
             except AgentWorldError as error:
                 log.warning("directory epoch %d of %s: %s", current.epoch + 1, current.world_id, error)
                 found = replace(found, refused_directory=Refusal(error=error))
@@ -630,10 +636,10 @@ class _MembershipReconciler:
                 log.info("directory epoch %d of %s: %s", proposed.epoch, proposed.world_id, proposed.reason)
                 found = replace(found, pending=proposed, moved=True)
         signed = SignedDocuments(revocations=found.statements, directory=found.pending)
-        await self._home.store(signed)
+        await self._backend.store(signed)
         if found.pending is None:
             return found
-        if self._home.signed().directory != found.pending:
+        if self._backend.signed().directory != found.pending:
             # It cannot be stored. If a node had it, a second document could be signed for its epoch.
             return before
         draft = collector.waiting(found.pending, found.statements)
@@ -643,11 +649,14 @@ class _MembershipReconciler:
         if refusal is None:
             return found
         # Nothing can put it in force any more, so another may be signed for its epoch.
-        await self._home.store(replace(signed, directory=None))
+        await self._backend.store(replace(signed, directory=None))
         if not collector.binds and refusal.error.reason in (FORKED, OUTDATED):
             return replace(found, pending=None)  # another party was first
         return replace(
-            found, pending=None, refused_directory=refusal, refused_until_ms=self._seen.now_ms + REFUSAL_BACKOFF_MS
+            found,
+            pending=None,
+            refused_directory=refusal,
+            refused_until_ms=self._observation.now_ms + REFUSAL_BACKOFF_MS,
         )
 
     async def _submit(self, pending: Directory) -> Refusal | None:
@@ -656,7 +665,7 @@ class _MembershipReconciler:
             name for name, report in self._reports.items() if max(report.epoch, report.pending_epoch) < pending.epoch
         ]
         answers = await asyncio.gather(
-            *(_refusal(name, self._home.client(name).publish_directory(pending)) for name in missing)
+            *(_refusal(name, self._backend.client(name).publish_directory(pending)) for name in missing)
         )
         refusals = [refusal for refusal in answers if refusal is not None]
         if not refusals or len(refusals) < len(self._reports):
@@ -664,12 +673,12 @@ class _MembershipReconciler:
         log.warning("directory epoch %d is refused: %s", pending.epoch, refusals[0].error)
         return refusals[0]
 
-    async def _write_key_folders(self, active: Mapping[str, str], rotations: Iterable[Rotation]) -> dict[str, str]:
+    async def _write_key_directories(self, active: Mapping[str, str], rotations: Iterable[Rotation]) -> dict[str, str]:
         """Writes each validator's key folder; returns the signing keys, with a first one for a new validator."""
         chosen = dict(active)
         over = [key_id for rotation in rotations for key_id in rotation.ended]
         for node in self._validators:
-            signers = self._home.signers(node.key)
+            signers = self._backend.signers(node.key)
             signing = chosen.get(node.key, "")
             if not signing and signers:
                 signing = signers[max(signers)].key_id
@@ -679,7 +688,7 @@ class _MembershipReconciler:
             chosen[node.key] = signing
             # The signing key stays, even when it is revoked, until another one signs.
             kept = {n: signer for n, signer in signers.items() if signer.key_id == signing or signer.key_id not in over}
-            await self._home.write_key_folder(node, kept, signing)
+            await self._backend.write_key_folder(node, kept, signing)
         return chosen
 
 

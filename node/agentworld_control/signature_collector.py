@@ -41,17 +41,17 @@ class SignatureCollector:
     """Whether a directory that lacks signatures keeps this home from signing another one for its epoch."""
 
     def __init__(self, home: Backend, topology: Topology, current: Directory, earlier: Sequence[Draft]):
-        self._home = home
+        self._backend = home
         self._topology = topology
         self._current = current
-        self._brought = read_stored_drafts(home)
-        self._copies = [*earlier, *self._brought]
+        self._stored_drafts = read_stored_drafts(home)
+        self._known_drafts = [*earlier, *self._stored_drafts]
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
         """Returns the documents that people have put where signers find them, once one of governance has signed."""
         found: dict[str, Draft] = {}
-        names, _ = governance_names(self._home, self._topology)
-        for copy in self._brought:
+        names, _ = governance_names(self._backend, self._topology)
+        for copy in self._stored_drafts:
             document = copy.document
             if isinstance(document, Revocation):
                 fits = document.world_id == self._current.world_id and document.key_id not in revoked
@@ -60,21 +60,21 @@ class SignatureCollector:
             if fits:
                 # Who may sign follows from what is in force here, and not by what the file says.
                 draft = replace(copy, current=self._current, revoked=tuple(sorted(revoked)), names=names)
-                draft = functools.reduce(Draft.merged, self._copies, draft)
+                draft = functools.reduce(Draft.merged, self._known_drafts, draft)
                 if draft.document.signatures:
                     found.setdefault(draft.file_name, draft)
         return list(found.values())
 
     def waiting(self, document: Directory | Revocation, revoked: Collection[str]) -> Draft | None:
         """Returns the draft of a document that lacks signatures which keys that are kept elsewhere can give."""
-        names, elsewhere = governance_names(self._home, self._topology)
+        names, elsewhere = governance_names(self._backend, self._topology)
         draft = Draft(document=document, current=self._current, revoked=tuple(sorted(revoked)), names=names)
         return draft if any(key.key_id in elsewhere for lack in draft.lacks() for key in lack.keys) else None
 
     def directory(self, unsigned: Directory, revoked: Collection[str]) -> Directory:
         """Returns the signed next epoch; a change of governance needs the signatures of the old keys and the new."""
         trusted = (*self._current.governance, *unsigned.governance)
-        proposed = sign_for_governance(self._home, self._topology, unsigned, trusted, revoked=revoked)
+        proposed = sign_for_governance(self._backend, self._topology, unsigned, trusted, revoked=revoked)
         if self.waiting(proposed, revoked) is None:
             check_next_directory(self._current, proposed)
         else:
@@ -87,43 +87,43 @@ class SignatureCollector:
         None when they have taken its draft away: another one is made, of what is wished for now.
         """
         draft = self.waiting(pending, revoked)
-        if draft is not None and draft.file_name not in self._home.unsigned():
+        if draft is not None and draft.file_name not in self._backend.unsigned():
             return None
-        return self._with_copies(pending, revoked)
+        return self._merge_known_signatures(pending, revoked)
 
     def revocation(self, unsigned: Revocation, wished_ms: int, revoked: Collection[str]) -> Revocation:
         """Returns the signed revocation; its own key signs only where the others do not reach the threshold.
 
         ``wished_ms`` is the time that the manifest gives it, 0 for none.
         """
-        unsigned = replace(unsigned, revoked_at_ms=self._time_of(unsigned, wished_ms, revoked))
-        sign = functools.partial(sign_for_governance, self._home, self._topology, unsigned, self._current.governance)
+        unsigned = replace(unsigned, revoked_at_ms=self._revocation_time(unsigned, wished_ms, revoked))
+        sign = functools.partial(sign_for_governance, self._backend, self._topology, unsigned, self._current.governance)
         statement = sign(revoked=[*revoked, unsigned.key_id])
         if len(statement.signatures) < self._current.governance_threshold:
             statement = sign(revoked=revoked)
-        return self._with_copies(statement, revoked)
+        return self._merge_known_signatures(statement, revoked)
 
     async def keep(self, waiting: Sequence[Draft], _statements: Mapping[str, Revocation]) -> None:
         """Leaves these documents where signers find them, and no others."""
-        await self._home.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
+        await self._backend.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
 
-    def _time_of(self, unsigned: Revocation, wished_ms: int, _revoked: Collection[str]) -> int:
+    def _revocation_time(self, unsigned: Revocation, wished_ms: int, _revoked: Collection[str]) -> int:
         if wished_ms:
             return wished_ms
-        in_progress = self._begun(unsigned)
+        in_progress = self._revocations_in_progress(unsigned)
         return in_progress[0].revoked_at_ms if in_progress else unsigned.revoked_at_ms
 
-    def _begun(self, unsigned: Revocation) -> list[Revocation]:
+    def _revocations_in_progress(self, unsigned: Revocation) -> list[Revocation]:
         """Returns the revocations of the same key that people are signing already: these have a time."""
-        documents = [copy.document for copy in self._copies]
+        documents = [copy.document for copy in self._known_drafts]
         return [item for item in documents if isinstance(item, Revocation) and item.key_id == unsigned.key_id]
 
-    def _with_copies(self, document: _Signable, revoked: Collection[str]) -> _Signable:
+    def _merge_known_signatures(self, document: _Signable, revoked: Collection[str]) -> _Signable:
         """Returns a document with the signatures that people have given copies of it, as far as it lacks any."""
         draft = self.waiting(document, revoked)
         if draft is None:
             return document
-        return cast("_Signable", functools.reduce(Draft.merged, self._copies, draft).document)
+        return cast("_Signable", functools.reduce(Draft.merged, self._known_drafts, draft).document)
 
 
 class PartySignatureCollector(SignatureCollector):
@@ -137,55 +137,57 @@ class PartySignatureCollector(SignatureCollector):
         super().__init__(home, topology, cosigner.current, earlier)
         self._cosigner = cosigner
         self._nodes = nodes
-        self._passed: list[Directory | Revocation] = []
-        self._others: list[Draft] = []
+        self._gossiped: list[Directory | Revocation] = []
+        self._external_drafts: list[Draft] = []
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
         """Returns what any party offers or a person has signed here, each signed if this home signs it by itself."""
         # What lies here stays until a node says otherwise: a person may be about to sign it.
-        heard = [copy.document for copy in self._copies if not isinstance(copy.document, Genesis)]
+        heard = [copy.document for copy in self._known_drafts if not isinstance(copy.document, Genesis)]
         for name in self._nodes:
             try:
-                self._passed += [item for item in await self._home.client(name).drafts() if item not in self._passed]
+                self._gossiped += [
+                    item for item in await self._backend.client(name).drafts() if item not in self._gossiped
+                ]
             except AgentWorldError as error:
                 log.warning("the documents that wait at node %s: %s", name, error)
             else:
-                heard = self._passed
-        self._others = self._knowing(revoked).waiting(self._brought, heard)
-        self._copies += self._others
-        return self._others
+                heard = self._gossiped
+        self._external_drafts = self._cosigner_with(revoked).waiting(self._stored_drafts, heard)
+        self._known_drafts += self._external_drafts
+        return self._external_drafts
 
     def waiting(self, document: Directory | Revocation, revoked: Collection[str]) -> Draft | None:
         """Returns the draft of a document that lacks signatures."""
-        draft = self._knowing(revoked).draft(document)
+        draft = self._cosigner_with(revoked).draft(document)
         return draft if draft.lacks() else None
 
     def directory(self, unsigned: Directory, revoked: Collection[str]) -> Directory:
         """Returns the next epoch as this party proposes it."""
-        return cast("Directory", self._knowing(revoked).proposal(unsigned, self._copies).document)
+        return cast("Directory", self._cosigner_with(revoked).proposal(unsigned, self._known_drafts).document)
 
     async def keep(self, waiting: Sequence[Draft], statements: Mapping[str, Revocation]) -> None:
         """Keeps what people have decided here too, and has the nodes pass on what was signed here."""
-        cosigner = self._knowing(statements)
-        await super().keep([*cosigner.decisions([*self._others, *self._brought]), *waiting], statements)
-        offered = [draft.document for draft in waiting if cosigner.offers(draft, self._passed)]
+        cosigner = self._cosigner_with(statements)
+        await super().keep([*cosigner.decisions([*self._external_drafts, *self._stored_drafts]), *waiting], statements)
+        offered = [draft.document for draft in waiting if cosigner.offers(draft, self._gossiped)]
         # Nodes take no second revocation of a key, so a home that still collects signatures for one gets them this way.
-        begun = [item.key_id for item in self._passed if isinstance(item, Revocation)]
-        offered += [item for key_id, item in statements.items() if key_id in begun and item not in self._passed]
+        begun = [item.key_id for item in self._gossiped if isinstance(item, Revocation)]
+        offered += [item for key_id, item in statements.items() if key_id in begun and item not in self._gossiped]
         for document in [item for item in offered if not isinstance(item, Genesis)]:
             for name in self._nodes:
                 try:
-                    await self._home.client(name).offer_draft(document)
+                    await self._backend.client(name).offer_draft(document)
                 except AgentWorldError as error:
                     # A node that is a block ahead refuses it, and one of an earlier release passes nothing on.
                     log.debug("node %s passes no document on: %s", name, error)
 
-    def _time_of(self, unsigned: Revocation, _wished_ms: int, revoked: Collection[str]) -> int:
+    def _revocation_time(self, unsigned: Revocation, _wished_ms: int, revoked: Collection[str]) -> int:
         # From its time on it waits for the others, whatever the manifest says; then it is made anew.
-        own = [item for item in self._begun(unsigned) if item.requester_id == unsigned.requester_id]
-        return next(filter(self._knowing(revoked).fits, own), unsigned).revoked_at_ms
+        own = [item for item in self._revocations_in_progress(unsigned) if item.requester_id == unsigned.requester_id]
+        return next(filter(self._cosigner_with(revoked).fits, own), unsigned).revoked_at_ms
 
-    def _knowing(self, revoked: Collection[str]) -> Cosigner:
+    def _cosigner_with(self, revoked: Collection[str]) -> Cosigner:
         return replace(self._cosigner, revoked={*revoked, *self._cosigner.revoked})
 
 

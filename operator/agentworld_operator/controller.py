@@ -51,11 +51,11 @@ def monotonic() -> float:
     return time.monotonic()
 
 
-class _Ended(NamedTuple):
+class _LastReconcile(NamedTuple):
     """What came of a pass over a world, and when it ended."""
 
     outcome: Outcome
-    ended: float
+    finished_at: float
 
 
 class Scope:
@@ -85,10 +85,10 @@ class Controller:
         self.queue: WorkQueue[WorldKey] = WorkQueue(clock=clock, group_of=lambda key: key.namespace)
         self.scopes = {namespace: Scope(namespace) for namespace in settings.namespaces or (None,)}
         self._clock = clock
-        self._passes: dict[WorldKey, _Ended] = {}
+        self._last_reconciles: dict[WorldKey, _LastReconcile] = {}
         """The last one over each world that we look after."""
         self._contexts: dict[WorldKey, Context] = {}
-        self._heard_of: set[WorldKey] = set()
+        self._known_keys: set[WorldKey] = set()
         """Worlds that were named and are not known to be gone."""
         self._name = f"{settings.own_namespace}/{settings.own_name or f'{platform.node()}-{os.getpid()}'}"
         self.leadership = Leadership(context.kube, self._name, self, clock=clock)
@@ -125,17 +125,17 @@ class Controller:
         finally:
             await self.leadership.release()
 
-    def any_in(self, namespace: str) -> bool:
+    def has_worlds(self, namespace: str) -> bool:
         """True while the namespace has worlds, or may have some."""
-        return any(key.namespace == namespace for key in self._heard_of)
+        return any(key.namespace == namespace for key in self._known_keys)
 
-    def lead(self, namespace: str) -> None:
+    def on_lease_acquired(self, namespace: str) -> None:
         """Looks at every world of a namespace that is ours from now on."""
-        for key in self._heard_of:
+        for key in self._known_keys:
             if key.namespace == namespace:
                 self.queue.add(key)
 
-    async def leave_to(self, namespace: str, other: str) -> None:
+    async def report_other_operator(self, namespace: str, other: str) -> None:
         """Says in the log, and in an event of each World, that another operator looks after a namespace."""
         says = (
             f"operator {other} looks after namespace {namespace} and holds its Lease {LEASE}; operator {self._name}"
@@ -156,13 +156,13 @@ class Controller:
         for world in await self._context.kube.find("World", namespace):
             await post_event(self._context, world, EventRecord(reason, message, type=WARNING))
 
-    def failure(self) -> str | None:
+    def liveness_error(self) -> str | None:
         """Returns why only a restart helps, None while all is well."""
         if self.queue.stalled() > STUCK_SECONDS:
             return f"no reconcile has ended for {self.queue.stalled():.0f} s while a world waits for its own"
         return None
 
-    def not_ready(self) -> str | None:
+    def readiness_error(self) -> str | None:
         """Returns why the operator does not do its work yet, None when it does."""
         if self._has_listed:
             return None
@@ -183,28 +183,28 @@ class Controller:
     @property
     def worlds(self) -> int:
         """The number of worlds that were reconciled and exist."""
-        return len(self._passes)
+        return len(self._last_reconciles)
 
     @property
-    def troubles(self) -> dict[str, str]:
+    def degraded_reasons(self) -> dict[str, str]:
         """Reasons of the worlds in trouble, by namespace and name."""
-        found = {key: last.outcome.trouble for key, last in self._passes.items()}
+        found = {key: last.outcome.trouble for key, last in self._last_reconciles.items()}
         found |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
         return {f"{key.namespace}/{key.name}": reason for key, reason in found.items() if reason}
 
     @property
     def unconfirmed(self) -> int:
         """The number of revoked keys that some node has not confirmed."""
-        return sum(last.outcome.unconfirmed for last in self._passes.values())
+        return sum(last.outcome.unconfirmed for last in self._last_reconciles.values())
 
     @property
     def outdated(self) -> dict[str, int]:
         """How much has yet to be replaced after a change, by namespace and name of the worlds where something has."""
-        found = {f"{key.namespace}/{key.name}": last.outcome.outdated for key, last in self._passes.items()}
+        found = {f"{key.namespace}/{key.name}": last.outcome.outdated for key, last in self._last_reconciles.items()}
         return {world: count for world, count in found.items() if count}
 
     @property
-    def happened(self) -> Mapping[str, int]:
+    def event_counts(self) -> Mapping[str, int]:
         """The number of events of Worlds, by reason."""
         return self._context.happened
 
@@ -254,10 +254,10 @@ class Controller:
         scope.watches = WatchMemory()
         for key in self._known_worlds(scope):
             self._forget(key)
-            self._heard_of.discard(key)
+            self._known_keys.discard(key)
 
     def _known_worlds(self, scope: Scope) -> list[WorldKey]:
-        return [key for key in self._heard_of if scope.namespace in (None, key.namespace)]
+        return [key for key in self._known_keys if scope.namespace in (None, key.namespace)]
 
     def _check_watches(self, scope: Scope, listed: Mapping[str, list[Object]]) -> None:
         """Restart the watches of a scope if they have missed changes."""
@@ -274,12 +274,12 @@ class Controller:
     async def poll(self) -> None:
         """Asks the nodes of all worlds; a world whose nodes say something new is reconciled."""
         self.polls += 1
-        for key in [key for key in self._passes if self.leadership.term(key.namespace) is None]:
-            del self._passes[key]  # whoever leads there asks its nodes
-        await asyncio.gather(*(self._poll_world(key, last) for key, last in list(self._passes.items())))
+        for key in [key for key in self._last_reconciles if self.leadership.term(key.namespace) is None]:
+            del self._last_reconciles[key]  # whoever leads there asks its nodes
+        await asyncio.gather(*(self._poll_world(key, last) for key, last in list(self._last_reconciles.items())))
 
     async def _reconcile(self, key: WorldKey) -> float | None:
-        self._heard_of.add(key)
+        self._known_keys.add(key)
         term = self.leadership.term(key.namespace)
         if term is None:
             # It is looked at when the namespace is ours.
@@ -294,10 +294,10 @@ class Controller:
             log.warning("%s: %s; the pass ends", key, error)
             return 0.0
         if outcome.exists:
-            self._passes[key] = _Ended(outcome, self._clock())
+            self._last_reconciles[key] = _LastReconcile(outcome, self._clock())
         else:
             self._forget(key)
-            self._heard_of.discard(key)
+            self._known_keys.discard(key)
         return outcome.requeue_seconds
 
     async def _reconcile_or_report(self, context: Context, key: WorldKey) -> Outcome:
@@ -336,17 +336,17 @@ class Controller:
 
     def _forget(self, key: WorldKey) -> None:
         self._failing_since.pop(key, None)
-        self._passes.pop(key, None)
+        self._last_reconciles.pop(key, None)
         self._contexts.pop(key, None)
 
-    async def _poll_world(self, key: WorldKey, last: _Ended) -> None:
+    async def _poll_world(self, key: WorldKey, last: _LastReconcile) -> None:
         context = self._contexts.get(key)
-        blocks = self._clock() >= last.ended + BLOCKS_SECONDS
+        blocks = self._clock() >= last.finished_at + BLOCKS_SECONDS
         if context is None or key in self._polling:  # the world has just gone, or its last poll is still running
             return
         self._polling.add(key)
         try:
-            if await needs_reconcile(context, last.outcome, blocks=blocks) and self._passes.get(key) is last:
+            if await needs_reconcile(context, last.outcome, blocks=blocks) and self._last_reconciles.get(key) is last:
                 self.queue.add(key)
         except Exception as error:
             log.warning("%s: polling failed: %s", key, error, exc_info=not isinstance(error, AgentWorldError))

@@ -16,7 +16,7 @@ class KubernetesError(AgentWorldError):
         self.status = status
 
     @property
-    def is_verdict(self) -> bool:
+    def is_rejection(self) -> bool:
         """True when it is about what was asked (quota, policy, schema), False for what may pass by itself."""
         return 400 <= self.status < 500 and self.status not in (401, 409, 429)
 

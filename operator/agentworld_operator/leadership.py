@@ -35,18 +35,18 @@ TELL_AGAIN_MS = 3_600_000
 """As long as the API server keeps an event."""
 
 
-class Worlds(Protocol):
+class LeadershipListener(Protocol):
     """The worlds' side of leadership: where worlds are, and what follows when a namespace is won or lost."""
 
-    def any_in(self, namespace: str) -> bool:
+    def has_worlds(self, namespace: str) -> bool:
         """True while the namespace has to be looked after."""
         ...
 
-    def lead(self, namespace: str) -> None:
+    def on_lease_acquired(self, namespace: str) -> None:
         """Begins to look after the namespace."""
         ...
 
-    async def leave_to(self, namespace: str, other: str) -> None:
+    async def report_other_operator(self, namespace: str, other: str) -> None:
         """Tells people that another operator looks after the namespace, for as long as it does."""
         ...
 
@@ -56,15 +56,15 @@ class Worlds(Protocol):
 
 
 @dataclass
-class _Seat:
+class _LeaseState:
     """The Lease of one namespace; another installation's ``other`` has it since ``since_ms``, told at ``told_ms``."""
 
     keeper: LeaseKeeper
     live: Object | None = None
-    ending: bool = False
-    other: str = ""
-    since_ms: int = 0
-    told_ms: int | None = None
+    namespace_deleted: bool = False
+    other_holder: str = ""
+    other_since_ms: int = 0
+    other_reported_ms: int | None = None
     failing_since_ms: int | None = None
     failure_reported_ms: int | None = None
 
@@ -72,23 +72,25 @@ class _Seat:
 class Leadership:
     """Keeps the Leases of all namespaces that have worlds."""
 
-    def __init__(self, kube: KubernetesApi, identity: str, worlds: Worlds, *, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, kube: KubernetesApi, identity: str, listener: LeadershipListener, *, clock: Callable[[], float]
+    ) -> None:
         self._kube = kube
         self._identity = identity
-        self._worlds = worlds
+        self._listener = listener
         self._clock = clock
-        self._seats: dict[str, _Seat] = {}
+        self._leases: dict[str, _LeaseState] = {}
         self._queue: WorkQueue[str] = WorkQueue(clock=clock, max_delay=RETRY_SECONDS)
 
     def term(self, namespace: str) -> int | None:
         """Returns the term in which this operator looks after the namespace now, None when it does not."""
-        seat = self._seats.get(namespace)
-        if seat is None:
+        state = self._leases.get(namespace)
+        if state is None:
             return None
-        if seat.ending:
+        if state.namespace_deleted:
             return 0
-        now = self._now()
-        return seat.keeper.view(now)[0] if seat.keeper.is_held(now) else None
+        now = self._now_ms()
+        return state.keeper.view(now)[0] if state.keeper.is_held(now) else None
 
     def check(self, namespace: str, term: int) -> None:
         """Raises NotLeading unless this operator still looks after the namespace in that term."""
@@ -97,90 +99,93 @@ class Leadership:
 
     def join(self, namespace: str) -> None:
         """Asks for the Lease of a namespace, once."""
-        if namespace not in self._seats:
-            self._seats[namespace] = _Seat(LeaseKeeper(self._identity, TIMINGS))
+        if namespace not in self._leases:
+            self._leases[namespace] = _LeaseState(LeaseKeeper(self._identity, TIMINGS))
             self._queue.add(namespace)
 
     @property
     def held(self) -> int:
         """The number of namespaces that this operator looks after."""
-        return sum(1 for namespace in self._seats if self.term(namespace) is not None)
+        return sum(1 for namespace in self._leases if self.term(namespace) is not None)
 
     @property
-    def left(self) -> int:
+    def held_by_others(self) -> int:
         """The number of namespaces that are left to another installation."""
-        return sum(1 for seat in self._seats.values() if seat.told_ms is not None)
+        return sum(1 for state in self._leases.values() if state.other_reported_ms is not None)
 
     @property
     def unavailable(self) -> list[str]:
         """The namespaces whose Lease has been reported as failing, and still fails."""
-        return [namespace for namespace, seat in self._seats.items() if seat.failure_reported_ms is not None]
+        return [namespace for namespace, state in self._leases.items() if state.failure_reported_ms is not None]
 
     async def run(self) -> None:
         """Keeps the Leases until cancelled."""
-        await self._queue.run(self.turn, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
+        await self._queue.run(self.sync_lease, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
 
     async def release(self) -> None:
         """Gives all Leases up, so that the next operator need not wait for them to expire."""
-        held = [(namespace, seat) for namespace, seat in self._seats.items() if seat.keeper.is_held(self._now())]
+        held = [(namespace, state) for namespace, state in self._leases.items() if state.keeper.is_held(self._now_ms())]
         outcomes = await asyncio.gather(
-            *(self._step(namespace, seat, wanted=False) for namespace, seat in held), return_exceptions=True
+            *(self._read_and_update(namespace, state, wanted=False) for namespace, state in held),
+            return_exceptions=True,
         )
         for (namespace, _), outcome in zip(held, outcomes, strict=True):
             if isinstance(outcome, Exception):
                 log.warning("Lease %s/%s has to expire: %s", namespace, LEASE, outcome)
 
-    async def turn(self, namespace: str) -> float | None:
+    async def sync_lease(self, namespace: str) -> float | None:
         """Reads, decides and writes once; returns when to do it again, None when no world needs the Lease."""
-        seat = self._seats[namespace]
-        wanted = self._worlds.any_in(namespace)
+        state = self._leases[namespace]
+        wanted = self._listener.has_worlds(namespace)
         led = self.term(namespace) is not None
         try:
-            await self._step(namespace, seat, wanted=wanted)
+            await self._read_and_update(namespace, state, wanted=wanted)
         except (AlreadyExists, Conflict):
             return 0.0  # Another operator was faster.
         except KubernetesError as error:
             if wanted:
-                await self._report_failure(namespace, seat, error)
+                await self._report_failure(namespace, state, error)
                 raise
             # The namespace may have been deleted, and then retrying the release would never end.
             log.info("Lease %s/%s has to expire: %s", namespace, LEASE, error)
-        seat.failing_since_ms = seat.failure_reported_ms = None
+        state.failing_since_ms = state.failure_reported_ms = None
         if not wanted:
-            del self._seats[namespace]
-            if self._worlds.any_in(namespace):
+            del self._leases[namespace]
+            if self._listener.has_worlds(namespace):
                 self.join(namespace)
             return None
         if not led and self.term(namespace) is not None:
             log.info("namespace %s is looked after from here, in term %s of its Lease", namespace, self.term(namespace))
-            seat.other, seat.told_ms = "", None
-            self._worlds.lead(namespace)
-        await self._notice(namespace, seat)
+            state.other_holder, state.other_reported_ms = "", None
+            self._listener.on_lease_acquired(namespace)
+        await self._check_other_operator(namespace, state)
         return RETRY_SECONDS
 
-    async def _step(self, namespace: str, seat: _Seat, *, wanted: bool) -> None:
+    async def _read_and_update(self, namespace: str, state: _LeaseState, *, wanted: bool) -> None:
         """Reads the Lease and writes it if that is due, and takes no longer than until the next time."""
         try:
             async with asyncio.timeout(RETRY_SECONDS):
-                seat.live = await self._kube.get("Lease", namespace, LEASE)
-                seat.ending = seat.ending and seat.live is None
-                seat.keeper.observe(self._now(), None if seat.live is None else record_of(seat.live))
-                started = self._now()
-                decision = seat.keeper.decide(started, wanted=wanted)
+                state.live = await self._kube.get("Lease", namespace, LEASE)
+                state.namespace_deleted = state.namespace_deleted and state.live is None
+                state.keeper.observe(self._now_ms(), None if state.live is None else record_of(state.live))
+                started = self._now_ms()
+                decision = state.keeper.decide(started, wanted=wanted)
                 if isinstance(decision, int):
                     return
-                seat.live = await self._write(namespace, seat.live, decision)
+                state.live = await self._write(namespace, state.live, decision)
         except TimeoutError:
             raise KubernetesError(f"Lease {LEASE}: no answer in {RETRY_SECONDS:.0f} s", status=0) from None
         except KubernetesError as error:
             # Nothing can be made in a namespace that goes. So no other operator is to be kept out, and the Lease is to
             # be let go.
-            seat.ending = seat.live is None and (error.status == 404 or "being terminated" in error.message)
-            if not seat.ending:
+            state.namespace_deleted = state.live is None and (
+                error.status == 404 or "being terminated" in error.message
+            )
+            if not state.namespace_deleted:
                 raise
         else:
-            seat.ending = False
-            seat.keeper.written(started, record_of(seat.live))
+            state.namespace_deleted = False
+            state.keeper.written(started, record_of(state.live))
 
     async def _write(self, namespace: str, live: Object | None, wanted: LeaseWrite) -> Object:
         spec = lease_spec((live or {}).get("spec") or {}, wanted, now=lease_time())
@@ -192,35 +197,39 @@ class Leadership:
         lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec}
         return await self._kube.create(lease)
 
-    async def _notice(self, namespace: str, seat: _Seat) -> None:
+    async def _check_other_operator(self, namespace: str, state: _LeaseState) -> None:
         """Tells of another installation that has kept the Lease for longer than one that is gone could."""
-        now = self._now()
-        holder = seat.keeper.view(now)[1]
+        now = self._now_ms()
+        holder = state.keeper.view(now)[1]
         if holder is None:
             return
         if _installation(holder) == _installation(self._identity):
-            seat.other, seat.told_ms = "", None
+            state.other_holder, state.other_reported_ms = "", None
             return
-        if holder != seat.other:
-            seat.other, seat.since_ms = str(holder), now
-        due = seat.since_ms + TIMINGS.duration_ms if seat.told_ms is None else seat.told_ms + TELL_AGAIN_MS
+        if holder != state.other_holder:
+            state.other_holder, state.other_since_ms = str(holder), now
+        due = (
+            state.other_since_ms + TIMINGS.duration_ms
+            if state.other_reported_ms is None
+            else state.other_reported_ms + TELL_AGAIN_MS
+        )
         if now > due:
-            seat.told_ms = now
-            await self._worlds.leave_to(namespace, seat.other)
+            state.other_reported_ms = now
+            await self._listener.report_other_operator(namespace, state.other_holder)
 
-    async def _report_failure(self, namespace: str, seat: _Seat, error: KubernetesError) -> None:
+    async def _report_failure(self, namespace: str, state: _LeaseState, error: KubernetesError) -> None:
         """Report a lasting failure. Without the Lease no status is written, so the Worlds would just stay Ready."""
-        now = self._now()
-        if seat.failing_since_ms is None:
-            seat.failing_since_ms = now
-        due_ms = seat.failing_since_ms + UNAVAILABLE_MS
-        if seat.failure_reported_ms is not None:
-            due_ms = seat.failure_reported_ms + TELL_AGAIN_MS
+        now = self._now_ms()
+        if state.failing_since_ms is None:
+            state.failing_since_ms = now
+        due_ms = state.failing_since_ms + UNAVAILABLE_MS
+        if state.failure_reported_ms is not None:
+            due_ms = state.failure_reported_ms + TELL_AGAIN_MS
         if now >= due_ms:
-            seat.failure_reported_ms = now
-            await self._worlds.report_lease_failure(namespace, error)
+            state.failure_reported_ms = now
+            await self._listener.report_lease_failure(namespace, error)
 
-    def _now(self) -> int:
+    def _now_ms(self) -> int:
         return int(self._clock() * 1000)
 
 

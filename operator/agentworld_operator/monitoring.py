@@ -15,60 +15,78 @@ from agentworld_operator.controller import Controller
 Series = list[tuple[dict[str, str], float]]
 
 METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None]] = {
-    "agentworld_operator_worlds": ("gauge", "Worlds that this operator manages", lambda it: it.worlds),
+    "agentworld_operator_worlds": ("gauge", "Worlds that this operator manages", lambda controller: controller.worlds),
     "agentworld_operator_degraded": (
         "gauge",
         "1 for each World that is invalid or has the condition Degraded, by world and reason",
-        lambda it: [({"world": world, "reason": reason}, 1) for world, reason in sorted(it.troubles.items())],
+        lambda controller: [
+            ({"world": world, "reason": reason}, 1) for world, reason in sorted(controller.degraded_reasons.items())
+        ],
     ),
     "agentworld_operator_revocations_unconfirmed": (
         "gauge",
         "Revoked keys that some node has not confirmed",
-        lambda it: it.unconfirmed,
+        lambda controller: controller.unconfirmed,
     ),
     "agentworld_operator_outdated": (
         "gauge",
         "Validators, and Deployments of gateways and observers, that have yet to follow a change, by world",
-        lambda it: [({"world": world}, count) for world, count in sorted(it.outdated.items())],
+        lambda controller: [({"world": world}, count) for world, count in sorted(controller.outdated.items())],
     ),
     "agentworld_operator_events_total": (
         "counter",
         "Events of Worlds, by reason: ValidatorReplaced, KeyRotated, KeyRevoked and others",
-        lambda it: [({"reason": reason}, count) for reason, count in sorted(it.happened.items())],
+        lambda controller: [({"reason": reason}, count) for reason, count in sorted(controller.event_counts.items())],
     ),
-    "agentworld_operator_namespaces": ("gauge", "Namespaces that this operator manages", lambda it: it.leadership.held),
+    "agentworld_operator_namespaces": (
+        "gauge",
+        "Namespaces that this operator manages",
+        lambda controller: controller.leadership.held,
+    ),
     "agentworld_operator_namespaces_left": (
         "gauge",
         "Namespaces that another operator manages although this one watches them too",
-        lambda it: it.leadership.left,
+        lambda controller: controller.leadership.held_by_others,
     ),
     "agentworld_operator_namespace_unavailable": (
         "gauge",
         "1 for each namespace that the operator cannot list or take the Lease of, by watched_namespace",
-        lambda it: [({"watched_namespace": namespace}, 1) for namespace in it.unavailable_namespaces],
+        lambda controller: [({"watched_namespace": namespace}, 1) for namespace in controller.unavailable_namespaces],
     ),
     "agentworld_operator_queue_depth": (
         "gauge",
         "Worlds that wait for a reconcile or are in one",
-        lambda it: it.queue.depth(),
+        lambda controller: controller.queue.depth(),
     ),
     "agentworld_operator_queue_age_seconds": (
         "gauge",
         "Delay of the reconcile that is most overdue",
-        lambda it: it.queue.age(),
+        lambda controller: controller.queue.age(),
     ),
-    "agentworld_operator_reconciles_total": ("counter", "Reconciles that succeeded", lambda it: it.queue.done),
-    "agentworld_operator_reconcile_failures_total": ("counter", "Reconciles that failed", lambda it: it.queue.failed),
-    "agentworld_operator_watch_events_total": ("counter", "Watch events received", lambda it: it.watch_events),
+    "agentworld_operator_reconciles_total": (
+        "counter",
+        "Reconciles that succeeded",
+        lambda controller: controller.queue.done,
+    ),
+    "agentworld_operator_reconcile_failures_total": (
+        "counter",
+        "Reconciles that failed",
+        lambda controller: controller.queue.failed,
+    ),
+    "agentworld_operator_watch_events_total": (
+        "counter",
+        "Watch events received",
+        lambda controller: controller.watch_events,
+    ),
     "agentworld_operator_deaf_watches": (
         "gauge",
         "Kinds of resources whose watch has missed changes",
-        lambda it: len(it.deaf_kinds),
+        lambda controller: len(controller.deaf_kinds),
     ),
     "agentworld_operator_node_polls_total": (
         "counter",
         "Rounds in which all nodes were asked for their status",
-        lambda it: it.polls,
+        lambda controller: controller.polls,
     ),
     "agentworld_operator_api_requests_total": ("counter", "Requests to the API server, by verb", None),
 }
@@ -82,10 +100,10 @@ def build_app(controller: Controller, requests: Counter[str]) -> web.Application
     """
 
     async def livez(_request: web.Request) -> web.Response:
-        return _verdict(controller.failure())
+        return _verdict(controller.liveness_error())
 
     async def readyz(_request: web.Request) -> web.Response:
-        return _verdict(controller.failure() or controller.not_ready())
+        return _verdict(controller.liveness_error() or controller.readiness_error())
 
     async def metrics(_request: web.Request) -> web.Response:
         page = generate_latest(OperatorMetrics(controller, requests))

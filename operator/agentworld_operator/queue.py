@@ -48,7 +48,7 @@ class WorkQueue(Generic[K]):
         self._worker_freed = asyncio.Event()
         self._failures: dict[K, int] = {}
         self._wake = asyncio.Event()
-        self._ended = clock()
+        self._last_finished_at = clock()
         self.done = 0
         self.failed = 0
 
@@ -72,7 +72,7 @@ class WorkQueue(Generic[K]):
 
     def stalled(self) -> float:
         """Returns for how many seconds a key is overdue while no worker has ended its work on any."""
-        return min(self.age(), self._clock() - self._ended)
+        return min(self.age(), self._clock() - self._last_finished_at)
 
     async def run(self, reconcile: Reconcile[K], *, workers: int = 4, detach_seconds: float | None = None) -> None:
         """Works on keys until cancelled.
@@ -102,16 +102,16 @@ class WorkQueue(Generic[K]):
         try:
             delay = await reconcile(key)
         except AgentWorldError as error:
-            delay = self._after_failure(key)
+            delay = self._record_failure(key)
             log.warning("%s: %s; again in %.1f s", key, error, delay)
         except Exception:
             # The queue must outlive whatever goes wrong with one key.
-            delay = self._after_failure(key)
+            delay = self._record_failure(key)
             log.exception("%s: failed; again in %.1f s", key, delay)
         else:
             self.done += 1
             self._failures.pop(key, None)
-        self._ended = self._clock()
+        self._last_finished_at = self._clock()
         self._busy.remove(key)
         if key in self._attached:
             self._attached.remove(key)
@@ -138,7 +138,7 @@ class WorkQueue(Generic[K]):
         del self._due[chosen]
         return chosen
 
-    def _after_failure(self, key: K) -> float:
+    def _record_failure(self, key: K) -> float:
         count = self._failures[key] = self._failures.get(key, 0) + 1
         self.failed += 1
         return min(self._base_delay * 2.0 ** min(count - 1, 16), self._max_delay)

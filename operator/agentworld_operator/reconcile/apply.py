@@ -201,7 +201,7 @@ class Applier:
 
     def _note_refusal(self, kind: str, name: str, error: KubernetesError) -> None:
         """Notes a verdict on one object and goes on; raises what may pass by itself."""
-        if not error.is_verdict:
+        if not error.is_rejection:
             raise error
         log.warning("%s %s was refused: %s", kind, name, error)
         self.refused.append(f"{kind} {name}: {error.message}")

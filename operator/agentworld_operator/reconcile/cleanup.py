@@ -166,7 +166,7 @@ async def delete_leftovers(context: Context, namespace: str) -> None:
         try:
             await _delete_children(context, namespace, uid)
         except KubernetesError as error:
-            if not error.is_verdict:
+            if not error.is_rejection:
                 raise
             # A policy may protect such an object. The other Worlds of the namespace must still be reconciled.
             log.warning("the cleanup after a former World in namespace %s failed: %s", namespace, error)

@@ -126,7 +126,7 @@ async def _grow(here: WorldScope, node: NodePlan, claim: Object, status: NodeSta
         try:
             await here.applier.patch(claim, _resize_patch(growth.request))
         except KubernetesError as error:
-            if not error.is_verdict:
+            if not error.is_rejection:
                 raise
             return Growth(hindered=f"may not grow: {error.message}. {_STORAGE_CLASS_ADVICE}")
     return growth

@@ -94,8 +94,12 @@ async def test_a_former_world_of_the_same_name_is_a_stranger_too(uid: str, says:
     assert kube.read("Service", "s")["spec"] == {"port": 9}
 
 
-@pytest.mark.parametrize(("status", "is_verdict"), [(403, True), (422, True), (409, False), (429, False), (500, False)])
-async def test_a_verdict_on_one_object_is_noted_and_anything_else_is_tried_again(status: int, is_verdict: bool) -> None:
+@pytest.mark.parametrize(
+    ("status", "is_rejection"), [(403, True), (422, True), (409, False), (429, False), (500, False)]
+)
+async def test_a_verdict_on_one_object_is_noted_and_anything_else_is_tried_again(
+    status: int, is_rejection: bool
+) -> None:
     kube = FakeKube()
 
     async def refuse(obj: Object) -> Object:
@@ -103,7 +107,7 @@ async def test_a_verdict_on_one_object_is_noted_and_anything_else_is_tried_again
 
     kube.apply = refuse  # type: ignore[method-assign]
     made = await applier(kube, AppliedVersions())
-    if is_verdict:
+    if is_rejection:
         assert await made.ensure(service()) is None
         assert made.refused == ["Service s: exceeded quota"]
     else:

@@ -41,13 +41,13 @@ class Operator:
         self.leadership = Leadership(kube, name, self, clock=clock)
         self.leadership.join(PLACE)
 
-    def any_in(self, _namespace: str) -> bool:
+    def has_worlds(self, _namespace: str) -> bool:
         return self.needed
 
-    def lead(self, _namespace: str) -> None:
+    def on_lease_acquired(self, _namespace: str) -> None:
         self.led += 1
 
-    async def leave_to(self, _namespace: str, other: str) -> None:
+    async def report_other_operator(self, _namespace: str, other: str) -> None:
         self.others.append(other)
 
     async def report_lease_failure(self, _namespace: str, _error: KubernetesError) -> None:
@@ -55,7 +55,7 @@ class Operator:
 
     async def turn(self) -> bool:
         """Takes a turn and returns whether it leads."""
-        await self.leadership.turn(PLACE)
+        await self.leadership.sync_lease(PLACE)
         return self.leads
 
     @property
@@ -76,8 +76,8 @@ async def test_one_leads_and_the_other_says_by_whom_it_is_kept_out() -> None:
         clock.now += RETRY
         assert await one.turn()
     assert (one.led, other.led, one.others, other.others) == (1, 0, [], ["one"])
-    assert (one.leadership.held, one.leadership.left) == (1, 0)
-    assert (other.leadership.held, other.leadership.left) == (0, 1)
+    assert (one.leadership.held, one.leadership.held_by_others) == (1, 0)
+    assert (other.leadership.held, other.leadership.held_by_others) == (0, 1)
 
 
 async def test_a_clean_end_hands_over_at_once_and_raises_the_term() -> None:
@@ -110,7 +110,7 @@ async def test_a_namespace_without_worlds_is_given_up() -> None:
     kube, _, one, other = two()
     await one.turn()
     one.needed = False
-    assert await one.leadership.turn(PLACE) is None
+    assert await one.leadership.sync_lease(PLACE) is None
     assert kube.read("Lease", LEASE)["spec"]["holderIdentity"] == ""
     assert await other.turn()
 
@@ -140,8 +140,8 @@ async def test_the_next_pod_of_the_same_deployment_is_no_other_operator() -> Non
             assert not await waiting.turn()
         clock.now += RETRY
         await one.turn()
-    assert (other.others, other.leadership.left) == ([], 0)
-    assert (third.others, third.leadership.left) == (["operators/aw-5f6-abcde"], 1)
+    assert (other.others, other.leadership.held_by_others) == ([], 0)
+    assert (third.others, third.leadership.held_by_others) == (["operators/aw-5f6-abcde"], 1)
 
 
 class Frozen(Clock):
@@ -194,8 +194,8 @@ async def test_a_leader_that_was_frozen_at_any_moment_of_a_pass_changes_nothing_
         clock = Frozen(harness, 0)
         driver = Controller(harness.context, clock=clock)
         driver.leadership.join(PLACE)
-        driver._heard_of.add(KEY)
-        await driver.leadership.turn(PLACE)
+        driver._known_keys.add(KEY)
+        await driver.leadership.sync_lease(PLACE)
         clock.looks = looks
         await driver._reconcile(KEY)
         if clock.seen is None:

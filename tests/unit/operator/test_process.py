@@ -11,7 +11,7 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from agentworld_core.errors import InvalidField
 from agentworld_operator import app
-from agentworld_operator.controller import Controller, WorldKey, _Ended
+from agentworld_operator.controller import Controller, WorldKey, _LastReconcile
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.monitoring import build_app
 from agentworld_operator.plan.pods import Image
@@ -85,7 +85,7 @@ async def test_a_controller_brings_a_world_up_from_one_watch_event_and_the_nodes
     finally:
         task.cancel()
     assert driver.worlds == 1
-    assert driver.failure() is None
+    assert driver.liveness_error() is None
 
 
 @pytest.mark.slow
@@ -95,7 +95,7 @@ async def test_a_busy_world_writes_one_status_in_ten_seconds_and_what_matters_at
     driver = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
     key = WorldKey("default", "aurora")
     await driver._reconcile(key)
-    await driver.leadership.turn("default")
+    await driver.leadership.sync_lease("default")
     await driver._reconcile(key)
 
     async def minute() -> int:
@@ -105,7 +105,7 @@ async def test_a_busy_world_writes_one_status_in_ten_seconds_and_what_matters_at
             harness.now_ms += 1000
             harness.nodes.commit()
             if second % 4 == 0:
-                await driver.leadership.turn("default")
+                await driver.leadership.sync_lease("default")
             if second % 3 == 0:
                 await driver.poll()
             if driver.queue.depth():
@@ -132,7 +132,7 @@ async def test_a_world_that_goes_while_the_nodes_are_polled_is_passed_over() -> 
     harness = await running(1)
     driver, key = Controller(harness.context), WorldKey("default", "aurora")
     await driver._reconcile(key)
-    await driver.leadership.turn("default")
+    await driver.leadership.sync_lease("default")
     await driver._reconcile(key)
     polling = asyncio.create_task(driver.poll())
     asyncio.get_running_loop().call_soon(driver._forget, key)  # before the first question
@@ -144,12 +144,12 @@ async def test_nothing_is_kept_of_a_world_that_is_gone() -> None:
     harness = await running(1)
     driver, key = Controller(harness.context), WorldKey("default", "aurora")
     await driver._reconcile(key)
-    await driver.leadership.turn("default")
+    await driver.leadership.sync_lease("default")
     await driver._reconcile(key)
     assert driver._contexts[key].membership
     harness.kube.remove("World", "aurora")
     await driver._reconcile(key)
-    assert (driver.worlds, driver._contexts, driver.any_in("default")) == (0, {}, False)
+    assert (driver.worlds, driver._contexts, driver.has_worlds("default")) == (0, {}, False)
     assert harness.context.membership == {}
 
 
@@ -158,9 +158,9 @@ async def test_a_relist_finds_what_no_event_told_of() -> None:
     harness.apply("World", "aurora", validators={"replicas": 1})
     harness.apply("Validator", "lost", world="elsewhere")
     driver = controller(harness)
-    assert driver.not_ready() is not None
+    assert driver.readiness_error() is not None
     await driver.relist()
-    assert driver.not_ready() is None
+    assert driver.readiness_error() is None
     assert driver.queue.depth() == 2
 
 
@@ -178,7 +178,7 @@ async def test_probes_and_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
     driver.watch_events = 12345678
     driver._context.happened["KeyRotated"] = 3
     outcome = Outcome(trouble="RevocationStalled", unconfirmed=2, outdated=3)
-    driver._passes[WorldKey("agents", "aurora")] = _Ended(outcome, 0)
+    driver._last_reconciles[WorldKey("agents", "aurora")] = _LastReconcile(outcome, 0)
     async with TestClient(TestServer(build_app(driver, requests))) as http:
         assert (await http.get("/livez")).status == 200
         answer = await http.get("/readyz")

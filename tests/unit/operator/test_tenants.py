@@ -64,7 +64,7 @@ async def leading_controller(harness: Harness) -> Controller:
     """Return a controller on the harness's clock that holds the Lease and has reconciled the World once."""
     operator = Controller(harness.context, clock=lambda: harness.now_ms / 1000)
     await operator._reconcile(KEY)
-    await operator.leadership.turn("default")
+    await operator.leadership.sync_lease("default")
     await operator._reconcile(KEY)
     return operator
 
@@ -96,9 +96,11 @@ async def test_an_unreadable_namespace_is_skipped_until_it_returns(
     fail_requests(harness, errors)
     operator = create_controller(harness, namespaces=namespaces, relist_seconds=0.01)
     async with started(operator):
-        await eventually(lambda: "aurora" in reconciled and operator.not_ready() is None, what="the other namespace")
+        await eventually(
+            lambda: "aurora" in reconciled and operator.readiness_error() is None, what="the other namespace"
+        )
         await eventually(lambda: operator.unavailable_namespaces == ["alpha"], what="the report")
-        assert operator.failure() is None
+        assert operator.liveness_error() is None
         errors.clear()
         await eventually(lambda: "pond" in reconciled, what="the namespace that returned")
         await eventually(lambda: not operator.unavailable_namespaces, what="the end of the report")
@@ -111,8 +113,8 @@ async def test_a_namespace_that_is_deleted_later_leaves_nothing_behind() -> None
     await operator.relist()
     errors["default"] = errors[None] = KubernetesError("forbidden", status=403)
     await operator.relist()
-    assert await operator.leadership.turn("default") is None, "the Lease is not requested again"
-    assert (operator.worlds, operator.leadership.held, operator.failure()) == (0, 0, None)
+    assert await operator.leadership.sync_lease("default") is None, "the Lease is not requested again"
+    assert (operator.worlds, operator.leadership.held, operator.liveness_error()) == (0, 0, None)
 
 
 async def test_the_operator_is_not_ready_while_it_can_list_no_namespace() -> None:
@@ -120,7 +122,7 @@ async def test_the_operator_is_not_ready_while_it_can_list_no_namespace() -> Non
     fail_requests(harness, {"alpha": KubernetesError("worlds is forbidden", status=403)})
     operator = create_controller(harness, namespaces=("alpha",))
     await operator.relist("alpha")
-    assert "worlds is forbidden" in str(operator.not_ready())
+    assert "worlds is forbidden" in str(operator.readiness_error())
 
 
 async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_liveness_probe() -> None:
@@ -134,7 +136,7 @@ async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_live
         "alpha": True,
         "default": False,
     }
-    assert (operator.deaf_kinds, operator.failure()) == ({"World"}, None)
+    assert (operator.deaf_kinds, operator.liveness_error()) == ({"World"}, None)
 
 
 async def test_a_quick_retry_of_a_failed_list_is_no_evidence_against_a_watch() -> None:
@@ -206,7 +208,7 @@ async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
     async def fail_for(seconds: int) -> None:
         for _ in range(seconds // 4):
             harness.now_ms += 4000
-            await operator.leadership.turn("default")
+            await operator.leadership.sync_lease("default")
             with pytest.raises(KubernetesError, match="secrets is forbidden"):
                 await operator._reconcile(KEY)
 
@@ -216,12 +218,12 @@ async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
     await fail_for(16)
     assert {harness.condition(*resource, "Ready") for resource in resources} == {("Unknown", "ReconcileFailed")}
     assert "secrets is forbidden" in harness.message("World", "aurora", "Degraded")
-    assert (harness.world["phase"], operator.troubles) == ("Degraded", {"default/aurora": "ReconcileFailed"})
+    assert (harness.world["phase"], operator.degraded_reasons) == ("Degraded", {"default/aurora": "ReconcileFailed"})
     assert len(harness.events("ReconcileFailed")) == 1
     harness.kube.find = find
     await operator._reconcile(KEY)
     assert {harness.condition(*resource, "Ready")[0] for resource in resources} == {"True"}
-    assert operator.troubles == {}
+    assert operator.degraded_reasons == {}
 
 
 async def test_a_refused_cleanup_of_a_deleted_world_does_not_block_its_neighbours() -> None:
@@ -261,7 +263,7 @@ async def test_a_failure_after_the_status_write_does_not_make_the_status_alterna
     async def fail(times: int) -> None:
         for _ in range(times):
             harness.now_ms += 4000
-            await operator.leadership.turn("default")
+            await operator.leadership.sync_lease("default")
             with pytest.raises(KubernetesError, match="denied by a webhook"):
                 await operator._reconcile(KEY)
 
@@ -296,7 +298,7 @@ async def test_a_namespace_whose_lease_cannot_be_taken_is_reported() -> None:
         for _ in range(seconds // 4):
             harness.now_ms += 4000
             with pytest.raises(KubernetesError, match="exceeded quota"):
-                await operator.leadership.turn("default")
+                await operator.leadership.sync_lease("default")
 
     await fail_for(56)
     assert (operator.unavailable_namespaces, harness.events("ReconcileFailed")) == ([], [])
@@ -305,5 +307,5 @@ async def test_a_namespace_whose_lease_cannot_be_taken_is_reported() -> None:
     (event,) = harness.events("ReconcileFailed")
     assert "exceeded quota" in event
     harness.kube.forbidden = []
-    await operator.leadership.turn("default")
+    await operator.leadership.sync_lease("default")
     assert operator.unavailable_namespaces == []
