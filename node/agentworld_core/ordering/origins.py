@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Annotated
 
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import U64, PublicKey, items_up_to, message
 from agentworld_core.errors import MalformedEncoding
 
@@ -44,7 +45,7 @@ class OriginAnnouncer:
     def __init__(self, first_number: int):
         """Start counting at ``first_number``. It should exceed the numbers of earlier runs, which peers may hold."""
         self._next_number = first_number
-        self._numbers: OrderedDict[str, int] = OrderedDict()
+        self._numbers: BoundedDict[str, int] = BoundedDict(max_size=MAX_ENTRIES)
         self._announced: dict[bytes, tuple[str, int]] = {}
         self._announced_since_ms = 0
 
@@ -73,8 +74,6 @@ class OriginAnnouncer:
         if source not in self._numbers:
             self._numbers[source] = self._next_number
             self._next_number += 1
-            if len(self._numbers) > MAX_ENTRIES:
-                self._numbers.popitem(last=False)
         self._numbers.move_to_end(source)
         return self._numbers[source]
 

@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Sequence
 from agentworld_client.bucket.object_store import explained_errors, opened
 from agentworld_client.bucket.source import AT_ONCE, BucketSource
 from agentworld_core.blob_protocol import DATA_BYTES
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotAvailable, NotFound, StateMismatch, TooLarge
@@ -60,7 +61,7 @@ class PrunedHistory:
         self._source: tuple[ObjectStoreSpec, BucketSource] | None = None
         # Heights by blob id, for the blocks served last. A client can ask for any hash, so a missing blob counts as
         # damage only if we know that a block refers to it.
-        self._expected_blobs: dict[str, int] = {}
+        self._expected_blobs: BoundedDict[str, int] = BoundedDict(max_size=MAX_EXPECTED_BLOBS)
 
     @property
     def height(self) -> int:
@@ -130,10 +131,8 @@ class PrunedHistory:
                 # Any block of the batch may be the damaged one. Reading them singly records the right height.
                 return await self._read_blocks(source, start, 1)
             raise self._record_damage(start, error) from error
-        for bundle in bundles:
-            self._expected_blobs |= {link.blob_hash: link.height for link in results_of(bundle.block)}
-        while len(self._expected_blobs) > MAX_EXPECTED_BLOBS:
-            del self._expected_blobs[next(iter(self._expected_blobs))]
+        links = [link for bundle in bundles for link in results_of(bundle.block)]
+        self._expected_blobs.set_all((link.blob_hash, link.height) for link in links)
         return bundles
 
     def _verify(self, bundles: Sequence[BlockBundle], start: int) -> None:

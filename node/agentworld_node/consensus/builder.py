@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 
 from agentworld_client.util.clock import monotonic_ms
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.assembly import Assembly, assemble_block, count_fitting, time_before_beat
@@ -57,7 +58,7 @@ class BlockBuilder:
     def __init__(self) -> None:
         self._sizer = BlockSizer()
         self._detector = SlowLeaderDetector()
-        self._set_aside: dict[str, tuple[int, Omission]] = {}
+        self._set_aside: BoundedDict[str, tuple[int, Omission]] = BoundedDict(max_size=SET_ASIDE_KEPT)
         self._slow_block: BuiltBlock | None = None
         self._actions_first = False
 
@@ -125,7 +126,10 @@ class BlockBuilder:
         """
         if not self._set_aside:
             return actions, []
-        set_aside = self._set_aside = {key: entry for key, entry in self._set_aside.items() if entry[0] > now_ms}
+        set_aside = self._set_aside
+        expired = [action_id for action_id, (until_ms, _) in set_aside.items() if until_ms <= now_ms]
+        for action_id in expired:
+            del set_aside[action_id]
         skipped = [set_aside[action.action_id][1] for action in actions if action.action_id in set_aside]
         return [action for action in actions if action.action_id not in set_aside], skipped
 
@@ -142,8 +146,6 @@ class BlockBuilder:
             names = action.action_kind, action.action_id, action.actor_id
             log.error("%s (%s %s of agent %s)", description, *names, exc_info=traceback)
             self._set_aside[action.action_id] = now_ms + SET_ASIDE_MS, omission
-            if len(self._set_aside) > SET_ASIDE_KEPT:
-                del self._set_aside[next(iter(self._set_aside))]
         return omissions
 
 

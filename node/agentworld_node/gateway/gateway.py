@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from agentworld_client.util.clock import monotonic_ms, unix_ms, world_ms
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
@@ -126,7 +127,7 @@ class GatewayRole:
         self._topic = topic(self.ledger.genesis.world_id, "action")
         self._seen = Deduplicator(ledger=self.ledger, mempool=self.mempool)
         self._own: OrderedDict[str, float] = OrderedDict()
-        self._dropped: OrderedDict[str, AgentWorldError] = OrderedDict()
+        self._dropped: BoundedDict[str, AgentWorldError] = BoundedDict(max_size=DROPPED_KEPT)
         self._set_aside_until_ms: dict[str, int] = {}
         self._waiters = Waiters(WAITING_ACTIONS)
         self._gossip = GossipQueue()
@@ -665,8 +666,6 @@ class GatewayRole:
         self.mempool.remove([action_id])
         self._own.pop(action_id, None)
         self._dropped[action_id] = error
-        while len(self._dropped) > DROPPED_KEPT:
-            self._dropped.popitem(last=False)
         self._waiters.release([action_id])
 
 

@@ -12,6 +12,7 @@ import aiohttp
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
 from agentworld_control.membership import MembershipResult
+from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.resources import MembershipKey, Validator, World
@@ -38,7 +39,7 @@ class StatusCache:
     """
 
     def __init__(self) -> None:
-        self._statuses: dict[str, tuple[str, Mapping[str, Any]]] = {}
+        self._statuses: BoundedDict[str, tuple[str, Mapping[str, Any]]] = BoundedDict(max_size=MAX_CACHED_STATUSES)
 
     def seen(self, stored: Object) -> Object:
         """Returns the object with the status that we gave it, as long as it is what the API server made of that."""
@@ -51,8 +52,6 @@ class StatusCache:
         if (answer.get("status") or {}) == status:
             return
         self._statuses[uid_of(answer)] = (answer["metadata"]["resourceVersion"], status)
-        if len(self._statuses) > MAX_CACHED_STATUSES:
-            del self._statuses[next(iter(self._statuses))]
 
 
 class StatusThrottle:
