@@ -68,7 +68,7 @@ from agentworld_core.planning.membership import (
     plan_revocations,
 )
 from agentworld_core.planning.topology import Topology
-from agentworld_core.signing import signed_bytes, verify_bytes
+from agentworld_core.signing import signed_bytes, valid_signatures
 
 log = logging.getLogger(__name__)
 
@@ -437,9 +437,9 @@ class _MembershipReconciler:
             if is_shared(current) and revoked_key(item) not in listed and _is_to_sign_again(item, current):
                 continue
             if proven.get(key_id) != item and revoked_key(item) not in listed:
-                data = signed_bytes(item)
-                signatures = {entry.key_id: entry.signature for entry in item.signatures}
-                valid = [name for name in signatures if verify_bytes(known.get(name, b""), signatures[name], data)]
+                # One signature per key, so that repeating a key id cannot cause many verifications.
+                signatures = {entry.key_id: entry for entry in item.signatures}
+                valid = valid_signatures(signatures.values(), known, signed_bytes(item))
                 if len(valid) < current.governance_threshold:
                     log.warning("the revocation of %s is ignored, as governance has not signed it", key_id)
                     continue

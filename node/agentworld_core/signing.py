@@ -11,7 +11,7 @@ import binascii
 import dataclasses
 import functools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol, TypeVar
 
 from cryptography import exceptions
@@ -127,6 +127,29 @@ def verify(message: Any, public_key: bytes) -> None:
             f"the signature of this {message.SCHEMA_NAME} does not verify",
             field="signature",
         )
+
+
+def verify_each(
+    signatures: Iterable[KeySignature], public_keys: Mapping[str, bytes], data: bytes
+) -> Iterator[tuple[KeySignature, bool]]:
+    """Yield each signature together with whether it is valid for the data.
+
+    ``public_keys`` maps key ids to public keys. A signature by any other key is invalid. Verification is lazy, so a
+    caller that stops at the first invalid signature does not pay for the rest.
+    """
+    for entry in signatures:
+        public_key = public_keys.get(entry.key_id)
+        yield entry, public_key is not None and verify_bytes(public_key, entry.signature, data)
+
+
+def valid_signatures(
+    signatures: Iterable[KeySignature], public_keys: Mapping[str, bytes], data: bytes
+) -> dict[str, KeySignature]:
+    """Return the valid signatures of the data by key id, skipping invalid ones and keys not in ``public_keys``.
+
+    Each key appears at most once, so the length of the result can be compared with a threshold.
+    """
+    return {entry.key_id: entry for entry, is_valid in verify_each(signatures, public_keys, data) if is_valid}
 
 
 # Ed25519 verification with the verdicts of OpenSSL, through a quicker library where both agree.

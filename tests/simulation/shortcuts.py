@@ -10,12 +10,11 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from agentworld_control import membership
 from agentworld_core import codec, native, signing
 from agentworld_core.consensus import certificates
 from agentworld_core.hashing import digest
 from agentworld_core.ledger import validate
-from agentworld_core.membership import directory, drafts
+from agentworld_core.membership import directory
 from agentworld_core.ordering import mempool
 from agentworld_core.world import actions
 from tests.simulation import adversary, chain, node, oracles
@@ -42,7 +41,7 @@ def verify_quickly(public_key: bytes, signature: bytes, data: bytes) -> bool:
 def install(replace: Callable[[Any, str, Any], None]) -> None:
     """Puts remembering and quicker versions in the place of the functions that cost most."""
     replace(signing.Ed25519Signer, "sign", sign_quickly)
-    for module in (signing, certificates, directory, drafts, membership, actions):
+    for module in (signing, certificates, actions):
         replace(module, "verify_bytes", verify_quickly)
     replace(native, "accept_actions", lambda encodings, *_: [False] * len(encodings))  # which knows real ones only
     replace(certificates, "verify", functools.lru_cache(REMEMBERED)(signing.verify))

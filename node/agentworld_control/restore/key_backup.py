@@ -18,9 +18,9 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import key_entry, trusted_key_ids, usable_governance
 from agentworld_core.membership.rotation import KeyRing
-from agentworld_core.messages import Directory, KeyEntry
+from agentworld_core.messages import Directory, KeyEntry, KeySignature
 from agentworld_core.planning.node_config import SealedKeys
-from agentworld_core.signing import Ed25519Signer, Signer, verify_bytes
+from agentworld_core.signing import Ed25519Signer, Signer, valid_signatures
 
 FORMAT = 1
 
@@ -204,11 +204,9 @@ class DecryptedBackup:
 
     def is_by(self, directory: Directory, *, genesis_hash: str, revoked: Collection[str]) -> bool:
         """True when as many governance keys of the directory have signed the copy as it takes to change members."""
-        valid = [
-            key
-            for key in usable_governance(directory, revoked)
-            if verify_bytes(key.public_key, self.signatures.get(key.key_id, b""), self.signed)
-        ]
+        public_keys = {key.key_id: key.public_key for key in usable_governance(directory, revoked)}
+        signatures = [KeySignature(key_id, signature) for key_id, signature in self.signatures.items()]
+        valid = valid_signatures(signatures, public_keys, self.signed)
         return self.genesis_hash == genesis_hash and len(valid) >= directory.governance_threshold
 
 

@@ -15,7 +15,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, InvalidSignature, KeyRevoked, StateMismatch, Unauthorized, WrongWorld
 from agentworld_core.ids import check_id
 from agentworld_core.messages import Directory, KeyEntry, Member, Revocation, RevokedKey
-from agentworld_core.signing import key_id_of, signed_bytes, unsigned_id, verify_bytes
+from agentworld_core.signing import key_id_of, signed_bytes, unsigned_id, verify_each
 
 BYZANTINE = "Byzantine"
 CRASH = "Crash"
@@ -298,16 +298,15 @@ def _claim(taken: dict[str, str], value: str, field: str) -> None:
 
 def _check_signers(document: Any, keys: Sequence[KeyEntry]) -> None:
     """Raises unless every signature verifies under one of the keys, and each key has signed once."""
-    by_id = {key.key_id: key for key in keys}
-    data = signed_bytes(document)
+    public_keys = {key.key_id: key.public_key for key in keys}
+    results = verify_each(document.signatures, public_keys, signed_bytes(document))
     seen: dict[str, str] = {}
-    for index, item in enumerate(document.signatures):
+    for index, (item, is_valid) in enumerate(results):
         field = f"signatures[{index}]"
         _claim(seen, item.key_id, f"{field}.key_id")
-        key = by_id.get(item.key_id)
-        if key is None:
+        if item.key_id not in public_keys:
             raise Unauthorized("is not a governance key", field=f"{field}.key_id", value=item.key_id)
-        if not verify_bytes(key.public_key, item.signature, data):
+        if not is_valid:
             raise InvalidSignature("does not verify", field=f"{field}.signature", value=item.key_id)
 
 

@@ -20,7 +20,7 @@ from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_core.membership.directory import check_proposal, governance_changed, is_shared, usable_governance
 from agentworld_core.membership.parties import check_shares, governance_keys, key_names
 from agentworld_core.messages import Directory, Genesis, KeyEntry, KeySignature, Revocation
-from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, unsigned_id, verify_bytes
+from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, unsigned_id, valid_signatures
 from agentworld_core.terminal import printable
 
 WAITS_MS = 14 * 24 * 3_600_000
@@ -249,13 +249,8 @@ class Draft:
     def _with(self, document: _T, signatures: Iterable[KeySignature]) -> _T:
         """Returns the document with those of the signatures that verify under keys that may sign it."""
         keys = {key.key_id: key.public_key for group, _ in self._groups() for key in group}
-        data = signed_bytes(document)
-        good = {
-            item.key_id: item
-            for item in signatures
-            if item.key_id in keys and verify_bytes(keys[item.key_id], item.signature, data)
-        }
-        return dataclasses.replace(document, signatures=tuple(good[key_id] for key_id in sorted(good)))
+        valid = valid_signatures(signatures, keys, signed_bytes(document))
+        return dataclasses.replace(document, signatures=tuple(valid[key_id] for key_id in sorted(valid)))
 
 
 def _apart(lacks: Sequence[Lack]) -> list[Lack]:

@@ -10,7 +10,7 @@ from agentworld_core import ids
 from agentworld_core import ids as names
 from agentworld_core.errors import WIRE_CODES, AgentWorldError, InvalidField, InvalidSignature
 from agentworld_core.hashing import content_id
-from agentworld_core.messages import Revocation, Vote
+from agentworld_core.messages import KeySignature, Revocation, Vote
 from agentworld_core.signing import (
     Ed25519Signer,
     add_signature,
@@ -18,8 +18,10 @@ from agentworld_core.signing import (
     sign,
     signed_bytes,
     unsigned_id,
+    valid_signatures,
     verify,
     verify_bytes,
+    verify_each,
 )
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -111,6 +113,16 @@ def test_several_signatures_are_ordered_and_do_not_change_the_id():
     for item in one.signatures:
         key = {SIGNER.key_id: SIGNER, OTHER.key_id: OTHER}[item.key_id]
         assert verify_bytes(key.public_key, item.signature, signed_bytes(statement))
+
+
+def test_invalid_unknown_and_repeated_signatures_are_not_counted():
+    valid = KeySignature(SIGNER.key_id, SIGNER.sign(b"data"))
+    of_other_data = KeySignature(OTHER.key_id, OTHER.sign(b"other"))
+    of_unknown_key = KeySignature("0" * 32, valid.signature)
+    signatures = [valid, of_other_data, of_unknown_key, valid]
+    public_keys = {signer.key_id: signer.public_key for signer in (SIGNER, OTHER)}
+    assert [is_valid for _, is_valid in verify_each(signatures, public_keys, b"data")] == [True, False, False, True]
+    assert valid_signatures(signatures, public_keys, b"data") == {SIGNER.key_id: valid}
 
 
 # An X448 key of the wrong length, for which the library blames itself.

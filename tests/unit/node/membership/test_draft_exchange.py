@@ -15,6 +15,7 @@ from aiohttp.test_utils import TestServer
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.util.clock import unix_ms
+from agentworld_core import signing
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic
@@ -146,8 +147,8 @@ async def test_a_key_has_room_for_so_many_bytes(board: Board) -> None:
 async def test_an_offer_is_gossiped_when_it_is_news_or_after_ten_seconds_and_checked_once(
     it: Rig, board: Board, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heard, checked, verify = [], [], drafts.verify_bytes
-    monkeypatch.setattr(drafts, "verify_bytes", lambda *given: checked.append(given) or verify(*given))
+    heard, checked, verify = [], [], signing.verify_bytes
+    monkeypatch.setattr(signing, "verify_bytes", lambda *given: checked.append(given) or verify(*given))
     (await it.peer("peer-a")).subscribe(TOPIC, lambda _peer, payload: heard.append(payload))
     for by in ("ann", "ann", "bob", *["ann"] * 12):
         await board.offer(directory(by))
