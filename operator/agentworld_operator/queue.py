@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
+from agentworld_core.backoff import backoff_delay
 from agentworld_core.errors import AgentWorldError
 
 log = logging.getLogger(__name__)
@@ -141,4 +142,4 @@ class WorkQueue(Generic[K]):
     def _record_failure(self, key: K) -> float:
         count = self._failures[key] = self._failures.get(key, 0) + 1
         self.failed += 1
-        return min(self._base_delay * 2.0 ** min(count - 1, 16), self._max_delay)
+        return backoff_delay(count, initial=self._base_delay, maximum=self._max_delay)
