@@ -19,7 +19,7 @@ from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField, NotFound, TimedOut
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.world.events import EVENT_KINDS
+from agentworld_core.world.events import EVENT_KINDS, is_unknown_kernel_event
 from agentworld_core.world.modules.apply import MAX_ARTIFACT_BYTES, split_artifact
 from agentworld_core.world.modules.change_sets import parse_changes
 from agentworld_core.world.modules.governance import (
@@ -32,7 +32,6 @@ from agentworld_core.world.modules.governance import (
     PROPOSAL_SHADOW,
 )
 from agentworld_core.world.modules.manifest import POST_EVENT, ModuleManifest, parse_manifest
-from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.state_records import (
     ActiveRecord,
     ArtifactRecord,
@@ -252,9 +251,7 @@ def unheard_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]
     """Returns a warning, as path and message, for each subscription of modules to events that no world has."""
     found = []
     for manifest, stage, kind in _subscribed_kinds(manifests):
-        # Modules emit kinds of their own, but none that begins with a word of the kernel.
-        of_kernel = any(kind.split(".")[0] == known.split(".")[0] for known in EVENT_KINDS)
-        if stage == POST_EVENT and of_kernel and not any(kind_matches(kind, known) for known in EVENT_KINDS):
+        if stage == POST_EVENT and is_unknown_kernel_event(kind):
             near = difflib.get_close_matches(kind, EVENT_KINDS, 1)
             message = f"there is no event {kind}" + (f"; perhaps {near[0]} is meant" if near else "")
             found.append(_warning(manifest, message))

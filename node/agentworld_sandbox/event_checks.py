@@ -8,8 +8,8 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping
 
 from agentworld_core.ids import KIND_LENGTH, is_kind
-from agentworld_core.world.events import EVENT_KINDS
-from agentworld_core.world.modules.output import RULE_DECISION, is_kernel_kind
+from agentworld_core.world.events import EVENT_KINDS, is_unknown_kernel_event
+from agentworld_core.world.modules.output import is_kernel_kind
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.rule_schema import refused
 from agentworld_sandbox.script_calls import ScriptCall, find_calls
@@ -18,6 +18,10 @@ _KIND_SYNTAX = (
     f"use up to four lower-case words with dots and {KIND_LENGTH} characters, such as lake.fish_caught; each word "
     "starts with a letter, and the first has no underscore"
 )
+
+
+class UnknownEventWarning(UserWarning):
+    """A script has a rule for an event that the kernel does not have, such as ``agent.move``."""
 
 
 def check_emits(name: str, tree: ast.Module) -> None:
@@ -61,8 +65,14 @@ def warn_of_impossible_kinds(trees: Mapping[str, ast.Module], decorator: str, pa
     This is not an error, because version 0.1.0 built such scripts. ``trees`` has the script's files by name.
     """
     for pattern in patterns:
-        problem = _find_problem(decorator, pattern)
-        if not problem:
+        category = UserWarning
+        if not _is_valid_pattern(pattern):
+            problem = f"this is not a valid kind; {_KIND_SYNTAX}"
+        elif decorator == "on_event" and is_unknown_kernel_event(pattern):
+            (similar,) = difflib.get_close_matches(pattern.removesuffix("*"), EVENT_KINDS, 1, cutoff=0)
+            problem = f"the kernel has no such event; did you mean {similar}?"
+            category = UnknownEventWarning
+        else:
             continue
         places = (
             (name, call.node.lineno)
@@ -72,19 +82,13 @@ def warn_of_impossible_kinds(trees: Mapping[str, ast.Module], decorator: str, pa
         )
         name, line = next(places, (next(iter(trees)), 1))  # a computed kind has no known line
         message = f"@{decorator}({pattern!r}) will never be called, because {problem}"
-        warnings.warn_explicit(message, UserWarning, name, line)
+        warnings.warn_explicit(message, category, name, line)
 
 
-def _find_problem(decorator: str, pattern: str) -> str:
-    """Return why no action or event can match a pattern, or an empty string if one can."""
+def _is_valid_pattern(pattern: str) -> bool:
+    """Return whether a pattern is a valid kind, or the beginning of one followed by ``*``."""
     prefix = pattern.removesuffix("*")
-    if not is_kind(prefix) and (prefix == pattern or not is_kind(prefix + "x")):
-        return f"this is not a valid kind; {_KIND_SYNTAX}"
-    is_reserved = decorator == "on_event" and "." in prefix and is_kernel_kind(prefix)
-    if is_reserved and not any(kind_matches(pattern, kind) for kind in (*EVENT_KINDS, RULE_DECISION)):
-        (similar,) = difflib.get_close_matches(prefix, EVENT_KINDS, 1, cutoff=0)
-        return f"the kernel has no such event; did you mean {similar}?"
-    return ""
+    return is_kind(prefix) or (prefix != pattern and is_kind(prefix + "x"))
 
 
 def _find_kinds(tree: ast.Module, function: str) -> Iterator[tuple[ScriptCall, str]]:

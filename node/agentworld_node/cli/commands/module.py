@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
+from warnings import catch_warnings
 
 import typer
 
@@ -289,7 +290,12 @@ async def publish(
     Nothing changes until the proposal is shadowed, approved and applied. Doing it again sends only what is missing. A
     module that is identical to an earlier version is activated under that version, with the state as it is now.
     """
-    module = read_module(file, manifest)  # what is wrong with the files is said before anything is sent
+    from agentworld_sandbox.event_checks import UnknownEventWarning
+
+    # Errors in the files are reported before anything is sent. The answer lists the subscriptions to unknown events,
+    # so the build must not warn about them too.
+    with catch_warnings(action="ignore", category=UnknownEventWarning):
+        module = read_module(file, manifest)
     module_id, warnings = module.manifest["module_id"], doubtful_kinds([module.manifest])
     if version is not None:
         take_version(version, "--version")
