@@ -13,6 +13,8 @@ from typing import Any
 from agentworld.failures import collect_warnings, warn
 from agentworld_client.util.columns import RowParts, merge_columns
 
+__all__ = ["Model", "batch_run"]
+
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """Makes one run with a ``seed`` and its parameters, and returns a row of results, or several."""
 _Result = tuple[list[dict[str, Any]], list[Warning]]

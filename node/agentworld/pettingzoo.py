@@ -13,6 +13,8 @@ from pettingzoo import ParallelEnv
 from agentworld.world import World
 from agentworld_client.events import Event
 
+__all__ = ["WorldEnv"]
+
 
 class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package that we check types with
     """An environment with the rules of a world.
