@@ -111,7 +111,10 @@ _sources: dict[Path, bytes | None] = {}
 def _module_of(rule: Callable[..., Any]) -> _Module | None:
     path = Path(rule.__globals__.get("__file__") or "")
     known, source = _modules.get(path), rule.__globals__.get("__source__")
-    if path.suffix == ".py" and (_sources.get(path, b"") != source or (known and not known.is_current())):
+    if path.suffix != ".py":
+        return None
+    is_new_source = _sources.get(path, b"") != source
+    if is_new_source or (known and not known.is_current()):
         scripts = _scripts()
         _modules[path], _sources[path] = None, source
         with contextlib.suppress(Exception, Refused, SystemExit):  # such a file is no module, and may be a good test
@@ -144,7 +147,7 @@ def _difference(
 ) -> str:
     """Returns what is not the same, in a sentence; errors are, whatever they say."""
     if isinstance(theirs, BaseException):
-        text = theirs.text or theirs.reason_code if isinstance(theirs, CallFailed) else str(theirs)
+        text = (theirs.text or theirs.reason_code) if isinstance(theirs, CallFailed) else str(theirs)
         return "" if isinstance(ours, BaseException) else f"it fails there, {text}"
     if isinstance(ours, BaseException):
         return f"it fails in this Python alone, {type(ours).__name__}: {ours}"

@@ -79,11 +79,10 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         new = repr(_checked(value, default, field, schema=schema, types=types))
         if new != repr(default):  # else it is the same module
             first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
-            lines[first : last + 1] = [
-                lines[first][: old.col_offset]
-                + ("(" + new + "\n" * (last - first) + ")" if last > first else new).encode()
-                + lines[last][old.end_col_offset :]
-            ]
+            if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
+                new = "(" + new + "\n" * (last - first) + ")"
+            before, after = lines[first][: old.col_offset], lines[last][old.end_col_offset :]
+            lines[first : last + 1] = [before + new.encode() + after]
     return b"\n".join(lines)
 
 

@@ -79,7 +79,10 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         options: dict[str, Any] | None = None,  # noqa: ARG002 - there are none
     ) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
         """Begins an episode in a fresh world: the first one of a seed, or else the next one."""
-        self._seed, self._episode = (self._seed, self._episode + 1) if seed is None else (seed, 0)
+        if seed is None:
+            self._episode += 1
+        else:
+            self._seed, self._episode = seed, 0
         self.world = World(self._modules, seed=f"{self._seed}/{self._episode}", strict=self._strict)
         self.agents, self._round = list(self.possible_agents), 0
         self._actors = dict(zip(self.agents, self.world.agents(self.agents), strict=True))

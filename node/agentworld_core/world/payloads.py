@@ -23,9 +23,10 @@ TYPES: dict[str, tuple[Any, ...]] = {  # by their names in a schema: the type, i
 def refusal(kind: str, schema: Mapping[str, Any], payload: Mapping[str, Any]) -> str:
     """Returns why a payload is not one for actions of this kind, in a sentence; nothing when it is one."""
     fields = schema.get("properties", {})
-    for name in payload if schema.get("additionalProperties") is False else ():
-        if name not in fields:
-            return f"{kind} has no {name}; it takes {', '.join(fields) or 'nothing'}"
+    if schema.get("additionalProperties") is False:
+        for name in payload:
+            if name not in fields:
+                return f"{kind} has no {name}; it takes {', '.join(fields) or 'nothing'}"
     for name in schema.get("required", ()):
         if name not in payload:
             return f"{kind} needs {name}; it takes {', '.join(fields)}"
@@ -49,7 +50,12 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
     kind, _, least, most, _, _ = TYPES[name]
     if type(value) is not kind:
         return False
-    size = value if kind is int else len(value) if least else 0
+    if kind is int:
+        size = value
+    elif least:
+        size = len(value)
+    else:
+        size = 0
     if size < schema.get(least, size) or size > schema.get(most, size):
         return False
     inner = _inner(schema)
