@@ -36,14 +36,14 @@ class NativeCache:
     @classmethod
     def open(cls, folder: Path, *, engine_id: str, limit_bytes: int) -> NativeCache | None:
         """Returns the cache of a folder; what is there and cannot be ours is set aside, and None is going without."""
-        for attempt in ("aside", ""):
+        for is_first_attempt in (True, False):
             try:
                 return cls(folder, engine_id=engine_id, limit_bytes=limit_bytes)
             except InvalidField as error:
                 _log.warning("the native forms of modules cannot be kept there: %s", error)
-            if attempt:
+            if is_first_attempt:
                 with contextlib.suppress(OSError):
-                    folder.rename(folder.with_name(f"{folder.name}.{attempt}-{os.urandom(4).hex()}"))
+                    folder.rename(folder.with_name(f"{folder.name}.aside-{os.urandom(4).hex()}"))
         return None
 
     def get(self, artifact: str) -> bytes | None:

@@ -303,8 +303,10 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
             count, given, names = 3, "the state, a key and a row", "state, key, row"
         takes = function.args
         most = len(takes.posonlyargs) + len(takes.args)
-        too_many = called.id != "on" and (most - len(takes.defaults) > count or None in takes.kw_defaults)
-        if too_many or (most < count and not takes.vararg):
+        requires_more = most - len(takes.defaults) > count or None in takes.kw_defaults
+        too_many = requires_more and called.id != "on"  # the further parameters of an action's rule are its fields
+        too_few = most < count and not takes.vararg
+        if too_many or too_few:
             what = f"{function.name}() is called with {given}"
             raise refused(name, function.lineno, what, f"write def {function.name}({names})")
 
@@ -424,8 +426,10 @@ def _field(node: ast.AnnAssign) -> str:
     kind = ast.unparse(node.annotation).strip("'\"").partition("[")[0].rpartition(".")[2]
     if kind == "ClassVar":
         return ""
-    name = "*" if kind == "KW_ONLY" else f"{'!' * (kind == 'InitVar')}{ast.unparse(node.target)}"
-    return f'"{name}",'
+    if kind == "KW_ONLY":
+        return '"*",'
+    marker = "!" if kind == "InitVar" else ""
+    return f'"{marker}{ast.unparse(node.target)}",'
 
 
 def _formatted(node: ast.JoinedStr, values: list[str], owner: str) -> str:
@@ -438,9 +442,8 @@ def _formatted(node: ast.JoinedStr, values: list[str], owner: str) -> str:
             code = ast.unparse(part.value)
             values.append(f"({adapted(code.encode(), ast.parse(code), owner).decode()})")
             spec = _formatted(part.format_spec, values, owner) if isinstance(part.format_spec, ast.JoinedStr) else ""
-            parts.append(
-                "{" + ("" if part.conversion < 0 else f"!{chr(part.conversion)}") + (spec and f":{spec}") + "}"
-            )
+            conversion = "" if part.conversion < 0 else f"!{chr(part.conversion)}"
+            parts.append("{" + conversion + (f":{spec}" if spec else "") + "}")
     return "".join(parts)
 
 
@@ -493,7 +496,8 @@ def adapted(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
             values: list[str] = []
             start, end = edits.start(node), edits.end(node)
             new = f"{_formatted(node, values, around)!r}.format({', '.join(values)})"
-            edits.put(start, f"({new}{chr(10) * text.count(10, start, end)})".encode(), instead=end - start)
+            line_breaks = "\n" * text.count(b"\n", start, end)
+            edits.put(start, f"({new}{line_breaks})".encode(), instead=end - start)
         elif isinstance(node, ast.List | ast.Tuple | ast.Set):
             _spread(edits, node)
         elif isinstance(node, ast.ImportFrom) and node.module in _OTHER_NAMES:

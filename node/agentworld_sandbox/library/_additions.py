@@ -86,7 +86,10 @@ def _translate(text, table):
             new = table[ord(letter)]
         except LookupError:
             new = letter
-        parts.append("" if new is None else chr(new) if isinstance(new, int) else new)
+        if isinstance(new, int):
+            parts.append(chr(new))
+        elif new is not None:
+            parts.append(new)
     return "".join(parts)
 
 

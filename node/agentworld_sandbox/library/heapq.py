@@ -45,7 +45,8 @@ def merge(*iterables, key=None, reverse=False):
     while heads:
         first = 0
         for index in range(1, len(heads)):
-            if heads[first][0] < heads[index][0] if reverse else heads[index][0] < heads[first][0]:
+            comes_earlier = heads[first][0] < heads[index][0] if reverse else heads[index][0] < heads[first][0]
+            if comes_earlier:
                 first = index
         _, item, iterator = heads.pop(first)
         yield item

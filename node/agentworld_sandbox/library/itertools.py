@@ -31,7 +31,8 @@ def repeat(item, times=None):
 
 def islice(items, *bounds):
     start, stop, step = (0, bounds[0], 1) if len(bounds) == 1 else (bounds + (None,))[:3]
-    start, step = start or 0, 1 if step is None else step
+    start = start or 0
+    step = 1 if step is None else step
     if start < 0 or step < 1 or (stop is not None and stop < 0):
         raise ValueError("islice() takes no negative numbers")
     return _islice(iter(items), start, stop, step)
@@ -83,7 +84,12 @@ def accumulate(items, func=None, *, initial=None):
     if not is_first:
         yield total
     for item in items:
-        total = item if is_first else total + item if func is None else func(total, item)
+        if is_first:
+            total = item
+        elif func is None:
+            total = total + item
+        else:
+            total = func(total, item)
         is_first = False
         yield total
 

@@ -34,10 +34,14 @@ def _text(value, ascii_only):
 
 def _plain(value):
     """Returns what stands for None, booleans and numbers, and None for all else."""
-    if value is None or isinstance(value, bool):
-        return "null" if value is None else "true" if value else "false"
+    if value is None:
+        return "null"
+    if isinstance(value, bool):
+        return "true" if value else "false"
     if isinstance(value, float) and value - value != 0:
-        return "NaN" if value != value else "Infinity" if value > 0 else "-Infinity"
+        if value != value:
+            return "NaN"
+        return "Infinity" if value > 0 else "-Infinity"
     return repr(value) if isinstance(value, (int, float)) else None
 
 
@@ -100,15 +104,18 @@ def _value(text, at):
     for word, value in _WORDS.items():
         if text[at : at + len(word)] == word:
             return value, at + len(word)
-    end = _digits(text, at + (first == "-"))
-    if end == at + (first == "-"):
+    first_digit = at + 1 if first == "-" else at
+    end = _digits(text, first_digit)
+    if end == first_digit:
         raise _wrong("Expecting value", text, at)
     whole = end
     if text[end : end + 1] == "." and _digits(text, end + 1) > end + 1:
         end = _digits(text, end + 1)
     if text[end : end + 1] in ("e", "E"):
-        power = end + 1 + (text[end + 1 : end + 2] in ("+", "-"))
-        end = _digits(text, power) if _digits(text, power) > power else end
+        exponent = end + 2 if text[end + 1 : end + 2] in ("+", "-") else end + 1
+        exponent_end = _digits(text, exponent)
+        if exponent_end > exponent:
+            end = exponent_end
     return (int if end == whole else float)(text[at:end]), end
 
 
@@ -123,7 +130,8 @@ def _digits(text, at):
 
 
 def _items(text, at, end):
-    found, is_first = [] if end == "]" else {}, True
+    found = [] if end == "]" else {}
+    is_first = True
     while text[at : at + 1] != end or not is_first:
         if not is_first:
             if text[at : at + 1] == end:

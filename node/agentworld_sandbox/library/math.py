@@ -45,7 +45,10 @@ def perm(n, k=None):
 
 
 def comb(n, k):
-    return perm(n, min(k, n - k)) // factorial(min(k, n - k)) if 0 <= k <= n else perm(n, k)
+    if not 0 <= k <= n:
+        return perm(n, k)  # 0, or the error for a negative argument
+    k = min(k, n - k)
+    return perm(n, k) // factorial(k)
 
 
 def dist(p, q):
