@@ -63,8 +63,8 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
     if facts.wrong_modules and not facts.genesis_hash:
         says = "; ".join(str(problem) for problem in facts.wrong_modules)
         yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{says}. It is looked at again every few seconds")
-    if facts.obstacle and facts.obstacle[0] == reasons.STARTING:
-        yield false(reasons.INITIALIZED, *facts.obstacle)
+    if facts.blocker and facts.blocker[0] == reasons.STARTING:
+        yield false(reasons.INITIALIZED, *facts.blocker)
     if facts.next_step:
         yield false(reasons.INITIALIZED, reasons.WAITING_FOR_GENESIS, facts.next_step)
     if facts.transfer:
@@ -74,8 +74,8 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
 
 
 def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
-    if facts.obstacle and facts.obstacle[0] != reasons.STARTING:
-        yield facts.obstacle
+    if facts.blocker and facts.blocker[0] != reasons.STARTING:
+        yield facts.blocker
     if facts.ignored:
         yield reasons.FORMER_WORLD, facts.ignored
     if facts.foreign:

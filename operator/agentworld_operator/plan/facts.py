@@ -42,8 +42,8 @@ class WorldFacts(ObservedWorld):
     """Where nodes from outside of the cluster reach the observers."""
     strangers: tuple[str, ...] = ()
     """Pods that speak under an identity that is over: nothing that they say counts."""
-    held: Mapping[str, StoredKeys] = dataclasses.field(default_factory=dict)
-    obstacle: tuple[str, str] | None = None
+    stored_keys: Mapping[str, StoredKeys] = dataclasses.field(default_factory=dict)
+    blocker: tuple[str, str] | None = None
     """Reason and message of what has to be decided, or to go, before anything is made."""
     ignored: str = ""
     """What was restored for the World and is not taken up, in a sentence."""
@@ -127,7 +127,7 @@ class WorldFacts(ObservedWorld):
     def describe_silent(self, node: NodePlan) -> str:
         if node.name in self.startups:
             return super().describe_silent(node)
-        place = self.pod(node.name).place or "a machine"
+        place = self.pod(node.name).kube_node or "a machine"
         return f"{node.name} (does not answer, on {place})" if self.is_silent(node) else node.name
 
     def explain_silence(self, name: str) -> str:
@@ -141,7 +141,7 @@ class WorldFacts(ObservedWorld):
 
     def can_vote(self, node: NodePlan) -> bool:
         # What a node says of itself right after its start is not enough: it has yet to meet the others.
-        return super().can_vote(node) and self.pod(node.name).settled
+        return super().can_vote(node) and self.pod(node.name).was_ready
 
     def is_ready(self, node: NodePlan) -> bool:
         return self.pod(node.name).ready and self.can_vote(node)

@@ -28,7 +28,7 @@ def key_status(
 
     ``referenced_key_id`` is the id of the key that the Secret of ``spec.secretRef`` holds now.
     """
-    held = facts.held.get(key.name) or StoredKeys(name=key.name)
+    held = facts.stored_keys.get(key.name) or StoredKeys(name=key.name)
     rotation = facts.membership.plan.rotations.get(key.name) if facts.membership.plan else None
     status = stored.get("status") or {}
     before = {row.get("keyId"): row for row in status.get("keys") or []}
@@ -113,7 +113,7 @@ def _key_state(
 
 def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, before: Mapping[str, Any]) -> str:
     """Returns until when a key is trusted, known once its successor signs."""
-    held = facts.held.get(key.name)
+    held = facts.stored_keys.get(key.name)
     newest = held.newest if held else None
     if state is KeyState.RETIRING and newest is not None and newest.progress.signing_since_ms:
         return timestamp(newest.progress.signing_since_ms + key.spec.rotation.overlap_ms)
@@ -122,8 +122,8 @@ def _not_after(facts: WorldFacts, key: MembershipKey, state: KeyState, before: M
 
 def _ready_condition(facts: WorldFacts, key: MembershipKey, active: StoredKey | None) -> Condition:
     kind = reasons.READY
-    if facts.obstacle:
-        return false(kind, facts.obstacle[0], WORLD_WAITS)
+    if facts.blocker:
+        return false(kind, facts.blocker[0], WORLD_WAITS)
     problem = facts.wrong_keys.get(f"MembershipKey {key.name}")
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))
@@ -161,8 +161,8 @@ def _why_unobserved(facts: WorldFacts) -> tuple[str, str] | None:
 
 def _why_blocked(facts: WorldFacts) -> tuple[str, str] | None:
     """Return the reason and message if the operator cannot rotate or revoke any key of the World now."""
-    if facts.obstacle:
-        return facts.obstacle[0], WORLD_WAITS
+    if facts.blocker:
+        return facts.blocker[0], WORLD_WAITS
     if facts.topology.world.spec.paused:
         return reasons.PAUSED, "spec.paused of the World is true"
     if facts.topology.problems:

@@ -29,7 +29,7 @@ class StoredKey:
 
     secret: str
     entry: KeyEntry
-    asked: int
+    spec_generation: int
     """The ``spec.generation`` for which it was made."""
     signer: Ed25519Signer | None = None
     progress: RotationProgress = dataclasses.field(default_factory=RotationProgress)
@@ -61,7 +61,7 @@ class StoredKeys:
         """Returns the generations as the plans of membership know them."""
         return KeyRing(
             generations=tuple(key.entry for key in self.keys),
-            asked={key.entry.generation: key.asked for key in self.keys},
+            asked={key.entry.generation: key.spec_generation for key in self.keys},
             active_key_id=active_key_id,
             progress=self.newest.progress if self.newest else RotationProgress(),
         )
@@ -126,7 +126,7 @@ def _read_generation(key: str, secret: Object) -> StoredKey:
     return StoredKey(
         secret=name_of(secret),
         entry=key_entry(public_key, int(number)),
-        asked=int(asked) if asked.isdecimal() else int(number),
+        spec_generation=int(asked) if asked.isdecimal() else int(number),
         signer=signer,
         progress=_parse_progress(annotation(secret, ROTATION_PROGRESS)),
     )

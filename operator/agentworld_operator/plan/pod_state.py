@@ -42,16 +42,16 @@ class PodState:
     since_ms: int = 0
     exists: bool = False
     started: bool = False
-    settled: bool = False
+    was_ready: bool = False
     has_run: bool = False
     ready: bool = False
     finished: bool = False
     address: str = ""
-    place: str = ""
-    machine: str = ""
+    kube_node: str = ""
+    host_ip: str = ""
     reason: str = ""
     message: str = ""
-    volume: str = ""
+    stranded_claim: str = ""
     """The claim of a volume that it cannot reach."""
 
 
@@ -74,16 +74,16 @@ def read_pod_state(name: str, pod: Object | None, *, template: str = "its templa
         since_ms=_since_ms(pod["metadata"]),
         exists=not is_deleting(pod),
         started=bool(containers) and all(item.get("started") is True for item in containers) and not is_deleting(pod),
-        settled=_was_ready(status, conditions.get("Ready", {})),
+        was_ready=_was_ready(status, conditions.get("Ready", {})),
         has_run=status.get("phase", "Pending") != "Pending",
         ready=conditions.get("Ready", {}).get("status") == "True" and not is_deleting(pod),
         finished=status.get("phase") in ("Succeeded", "Failed"),
         address=host_port(ip, HTTP_PORT) if ip else "",
-        place=str((pod.get("spec") or {}).get("nodeName") or ""),
-        machine=str(status.get("hostIP") or ""),
+        kube_node=str((pod.get("spec") or {}).get("nodeName") or ""),
+        host_ip=str(status.get("hostIP") or ""),
         reason=reason,
         message=message,
-        volume=claim_of(pod) if reason and stranded_since_ms(pod) is not None else "",
+        stranded_claim=claim_of(pod) if reason and stranded_since_ms(pod) is not None else "",
     )
 
 
@@ -93,7 +93,7 @@ RESTART_GRACE_MS = 180_000
 
 def is_restarting(pod: PodState, *, now_ms: int) -> bool:
     """True for the pod of a validator that ends, or has yet to be ready for the first time, with nothing against it."""
-    has_begun = pod.exists and pod.started and pod.settled
+    has_begun = pod.exists and pod.started and pod.was_ready
     # The age may be negative. A pass reads its clock first and creates the pod later, and the API server has its own.
     return not (pod.reason or has_begun) and abs(now_ms - pod.since_ms) < RESTART_GRACE_MS
 

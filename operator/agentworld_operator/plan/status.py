@@ -319,7 +319,7 @@ def validator_status(facts: WorldFacts, node: NodePlan, stored: Mapping[str, Any
     status = facts.statuses.get(node.name)
     before = stored.get("status") or {}
     stage = validator_phase(facts, node)
-    held = facts.held.get(node.key)
+    held = facts.stored_keys.get(node.key)
     active = held.by_id(facts.membership.active.get(node.key, "")) if held else None
     conditions = [
         _ready_condition(facts, node, stage),
@@ -400,8 +400,8 @@ def _sync_blocker(status: NodeStatus) -> str:
 
 def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition:
     kind, pod = reasons.READY, facts.pod(node.name)
-    if facts.obstacle:
-        return false(kind, facts.obstacle[0], WORLD_WAITS)
+    if facts.blocker:
+        return false(kind, facts.blocker[0], WORLD_WAITS)
     if stage in (reasons.VOTING, reasons.SERVING) and pod.ready:
         return true(kind, stage)
     refusal = facts.refusal
@@ -430,14 +430,14 @@ def _ready_condition(facts: WorldFacts, node: NodePlan, stage: str) -> Condition
         message = _sync_blocker(status) or message
     if stage == "Pending" and not pod.exists and facts.topology.world.spec.paused:
         reason, message = reasons.PAUSED, "its pod is gone, and none is made while spec.paused of the World is true"
-    elif stage == "Pending" and not pod.exists and pod.place:
-        message = f"its pod ends on {pod.place}; the next one is made when it is gone"
+    elif stage == "Pending" and not pod.exists and pod.kube_node:
+        message = f"its pod ends on {pod.kube_node}; the next one is made when it is gone"
     if pod.reason:
         reason, message = pod.reason, pod.message
     elif stage == "Starting" and facts.is_silent(node):
         reason = reasons.NODES_UNREACHABLE
         message = (
-            f"pod {node.name} was started on {pod.place or 'a machine'} and does not answer: {_UNRESPONSIVE_ADVICE}"
+            f"pod {node.name} was started on {pod.kube_node or 'a machine'} and does not answer: {_UNRESPONSIVE_ADVICE}"
         )
     elif stage == "Starting" and facts.is_member(node) and node.name in facts.statuses:
         message = "it is in sync, but has no key that the others trust yet"
@@ -473,7 +473,7 @@ def _member_condition(facts: WorldFacts, node: NodePlan) -> Condition:
 
 
 def _key_ready_condition(facts: WorldFacts, node: NodePlan) -> Condition:
-    kind, held = reasons.KEY_READY, facts.held.get(node.key)
+    kind, held = reasons.KEY_READY, facts.stored_keys.get(node.key)
     problem = facts.wrong_keys.get(f"MembershipKey {node.key}")
     if problem is not None:
         return false(kind, reasons.INVALID_KEY, str(problem))

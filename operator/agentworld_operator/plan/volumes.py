@@ -22,7 +22,7 @@ class Growth:
     """
 
     request: str = ""
-    hindered: str = ""
+    blocker: str = ""
     may_resolve: bool = False
 
 
@@ -34,13 +34,13 @@ def plan_growth(storage: VolumeSpec, claim: Object, status: NodeStatus | None) -
     if status is None or not status.nearly_full:
         return Growth()
     if pending := describe_pending_resize(claim):
-        return Growth(hindered=pending, may_resolve=not _resize_message(claim))
+        return Growth(blocker=pending, may_resolve=not _resize_message(claim))
     if not storage.max_size:
-        return Growth(hindered="does not grow automatically: raise storage.size, or set storage.maxSize")
+        return Growth(blocker="does not grow automatically: raise storage.size, or set storage.maxSize")
     # A provisioner may give more than was requested, and a request below the capacity would change nothing.
     size, limit = max(bytes_of(requested_storage(claim)), _capacity(claim)), bytes_of(storage.max_size)
     if size >= limit:
-        return Growth(hindered=f"has reached storage.maxSize, {storage.max_size}: raise it")
+        return Growth(blocker=f"has reached storage.maxSize, {storage.max_size}: raise it")
     larger = size + max(size // 2, GIB)
     return Growth(request=storage.max_size if larger >= limit else f"{-(-larger // MIB)}Mi")
 
@@ -64,7 +64,7 @@ def _resize_message(claim: Object) -> str:
 
 def with_ways_out(facts: WorldFacts) -> WorldFacts:
     """Returns the facts with what helps each validator without its volume, as far as the others have its blocks."""
-    stranded = [pod for pod in facts.pods.values() if pod.volume]
+    stranded = [pod for pod in facts.pods.values() if pod.stranded_claim]
     told = {pod.name: dataclasses.replace(pod, message=f"{pod.message}. {_way_out(facts, pod)}") for pod in stranded}
     return dataclasses.replace(facts, pods={**facts.pods, **told})
 
@@ -87,11 +87,11 @@ def _way_out(facts: WorldFacts, pod: PodState) -> str:
         ),
         "",
     )
-    if keeper and is_name(pod.volume):
+    if keeper and is_name(pod.stranded_claim):
         namespace = facts.topology.world.metadata.namespace
         return (
             "Whether that volume is lost for good, only you can know. If it is, begin with an empty one: kubectl -n"
-            f" {namespace} delete pvc {pod.volume} # {keeper} has all blocks, and has to keep its own volume"
+            f" {namespace} delete pvc {pod.stranded_claim} # {keeper} has all blocks, and has to keep its own volume"
         )
     bucket = ", also from the bucket" if facts.topology.world.spec.storage.object_store else ""
     return (

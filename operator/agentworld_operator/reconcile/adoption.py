@@ -66,46 +66,46 @@ class AdoptionResult:
 
     adopted: str = ""
     ignored: str = ""
-    obstacle: tuple[str, str] | None = None
+    blocker: tuple[str, str] | None = None
 
 
-async def adopt_orphaned_objects(here: WorldScope) -> AdoptionResult:
+async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
     """Takes up what the World asks for; one that has not begun waits for a decision while anything is left.
 
     Once the World has, or must have had, a genesis, what else lies there is no matter of its.
     """
-    world, begun, left = here.world, here.has_begun, _find_orphaned_objects(here.applier)
+    world, begun, left = scope.world, scope.was_initialized, _find_orphaned_objects(scope.applier)
     wanted = world.metadata.annotations.get(ADOPT, "").strip()
     # What is deleted, or will be because its owner was.
     lying = [obj for objects in left.values() for obj in objects]
     going = [f"{obj['kind']} {name_of(obj)}" for obj in lying if is_deleting(obj) or owner_of(obj)]
     if going and not begun:
         says = f"what was made for a former World {world.name} is still being deleted: {listing(going)}"
-        return AdoptionResult(obstacle=(reasons.STARTING, says))
+        return AdoptionResult(blocker=(reasons.STARTING, says))
     if wanted in left:
         problem = "" if begun else _explain_blocker(left[wanted], world)
         if problem:
-            return AdoptionResult(obstacle=(reasons.FORMER_WORLD, problem))
+            return AdoptionResult(blocker=(reasons.FORMER_WORLD, problem))
         newest = max(milliseconds_of(obj["metadata"].get("creationTimestamp")) for obj in left[wanted])
-        if not begun and 0 <= here.now_ms - newest < RESTORE_GRACE_MS:
-            return AdoptionResult(obstacle=(reasons.STARTING, "what the former World has left is still being restored"))
-        return AdoptionResult(adopted=await _adopt(here, left[wanted]))
+        if not begun and 0 <= scope.now_ms - newest < RESTORE_GRACE_MS:
+            return AdoptionResult(blocker=(reasons.STARTING, "what the former World has left is still being restored"))
+        return AdoptionResult(adopted=await _adopt(scope, left[wanted]))
     if begun or not (left or wanted):
         return AdoptionResult()
     if left:
-        return AdoptionResult(obstacle=(reasons.FORMER_WORLD, _describe_options(left, world)))
+        return AdoptionResult(blocker=(reasons.FORMER_WORLD, _describe_options(left, world)))
     says = (
         f"nothing of the World with uid {wanted}, which the annotation {ADOPT} names, is here. Restore its Secrets,"
         " ConfigMaps and volumes from a backup, or remove the annotation to begin a new world"
     )
-    return AdoptionResult(obstacle=(reasons.FORMER_WORLD, says))
+    return AdoptionResult(blocker=(reasons.FORMER_WORLD, says))
 
 
 def _find_orphaned_objects(applier: Applier) -> dict[str, list[Object]]:
     """Returns what was made for former Worlds of this name, by their uids."""
     left: dict[str, list[Object]] = {}
     for kind, objects in applier.children.items():
-        ours = applier.ours(kind)
+        ours = applier.owned(kind)
         for name, obj in objects.items():
             if annotated_world_uid(obj) and name not in ours:
                 left.setdefault(annotated_world_uid(obj), []).append(obj)
@@ -150,9 +150,9 @@ def _explain_missing_keys(objects: list[Object], genesis: Genesis, world: World)
     """Returns whose keys are missing while those that are here are no quorum: new ones could never be brought in."""
     if any(obj["kind"] == "Pod" for obj in objects):
         return ""  # A running node has its keys, also when their Secrets are lost.
-    here = {key_id_in(obj, entry) for obj in objects if obj["kind"] == "Secret" for entry in ("key-id", "active")}
+    key_ids = {key_id_in(obj, entry) for obj in objects if obj["kind"] == "Secret" for entry in ("key-id", "active")}
     directory = _newest_directory(objects, world) or genesis.directory
-    missing = missing_voters(directory, here)
+    missing = missing_voters(directory, key_ids)
     if not missing:
         return ""
     return (
@@ -178,11 +178,14 @@ def _describe_options(left: dict[str, list[Object]], world: World) -> str:
     says = f"a former World {world.name} lies here, and nothing is made beside it"
     # Also a shell that is given the rest of the sentence with the command takes it for what it is.
     rest = (
-        f"{_summarize(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete the"
-        " former one for good"
+        f"{_summarize(left[uid])}. To begin a new world, give it another name; docs/kubernetes.md says how to delete"
+        " the former one for good"
     )
     if genesis[uid] is None and world.spec.join is None:
-        return f"{says}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}. It has left {rest}"
+        return (
+            f"{says}. To go on with it, restore its Secrets and ConfigMaps from a backup, {_WITHOUT_OWNERS}. It has"
+            f" left {rest}"
+        )
     command = f"kubectl -n {world.metadata.namespace} annotate --overwrite aw/{world.name} {ADOPT}={uid}"
     return f"{says}. To go on with it: {command} # it has left {rest}"
 
@@ -194,11 +197,11 @@ def _summarize(objects: list[Object]) -> str:
     return ", ".join(parts)
 
 
-async def _adopt(here: WorldScope, objects: list[Object]) -> str:
+async def _adopt(scope: WorldScope, objects: list[Object]) -> str:
     """Makes the objects this World's own, with the owners that its deletionPolicy asks for; what runs runs on."""
-    world, applier = here.world, here.applier
+    world, applier = scope.world, scope.applier
     retain = world.spec.deletion_policy == "Retain"
-    housed = [label(claim, VALIDATOR_LABEL) for claim in applier.ours("PersistentVolumeClaim").values()]
+    housed = [label(claim, VALIDATOR_LABEL) for claim in applier.owned("PersistentVolumeClaim").values()]
     taken = [
         # A validator that has a volume keeps it: an older one may have forgotten what it has voted.
         obj

@@ -38,7 +38,7 @@ class AppliedVersions:
     def __init__(self) -> None:
         self._versions: dict[str, str] = {}
 
-    def is_settled(self, live: Mapping[str, Any]) -> bool:
+    def is_unchanged(self, live: Mapping[str, Any]) -> bool:
         """True when the object is exactly as it was after our last apply."""
         version = live["metadata"].get("resourceVersion")
         return version is not None and self._versions.get(uid_of(live)) == version
@@ -60,28 +60,32 @@ class Applier:
     """
 
     def __init__(
-        self, kube: KubernetesApi, world: Metadata, children: dict[str, dict[str, Object]], settled: AppliedVersions
+        self,
+        kube: KubernetesApi,
+        world: Metadata,
+        children: dict[str, dict[str, Object]],
+        applied_versions: AppliedVersions,
     ):
         self._kube = kube
         self._world = world
-        self._settled = settled
+        self._applied_versions = applied_versions
         self._retain = False
         self.children = children
         self.foreign: list[str] = []
         self.refused: list[str] = []
 
-    def live(self, kind: str, name: str) -> Object | None:
+    def get(self, kind: str, name: str) -> Object | None:
         """Returns an object of ours as it is, None when there is none."""
         return self.children.get(kind, {}).get(name)
 
-    def our(self, kind: str, name: str) -> Object | None:
+    def get_owned(self, kind: str, name: str) -> Object | None:
         """Returns an object that was made for this very World, None when there is none."""
-        live = self.live(kind, name)
-        return live if live is not None and self._is_ours(live) else None
+        live = self.get(kind, name)
+        return live if live is not None and self._is_owned(live) else None
 
-    def ours(self, kind: str) -> dict[str, Object]:
+    def owned(self, kind: str) -> dict[str, Object]:
         """Returns the objects of a kind that were made for this very World."""
-        return {name: live for name, live in self.children.get(kind, {}).items() if self._is_ours(live)}
+        return {name: live for name, live in self.children.get(kind, {}).items() if self._is_owned(live)}
 
     def pods_of(self, component: str) -> list[Object]:
         """Returns the pods of the gateways or observers, which their Deployments have made."""
@@ -94,18 +98,18 @@ class Applier:
         noted = {**(desired["metadata"].get("annotations") or {}), APPLIED_HASH: digest_of(desired)}
         desired = {**desired, "metadata": {**desired["metadata"], "annotations": noted}}
         kind, name = desired["kind"], name_of(desired)
-        live = self.live(kind, name) or await self._kube.get(kind, self._world.namespace, name)
+        live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
         if live is not None:
-            if not self._is_ours(live):
-                self._reject(live)
+            if not self._is_owned(live):
+                self._record_foreign(live)
                 return None
             if is_deleting(live):
                 return None
             if annotation(live, APPLIED_HASH) == annotation(desired, APPLIED_HASH):
-                if self._settled.is_settled(live):
+                if self._applied_versions.is_unchanged(live):
                     return live
                 if covers(live, desired):
-                    self._settled.remember(live)
+                    self._applied_versions.remember(live)
                     return live
                 log.info("%s %s was changed by another client: put right", kind, name)
         return await self._write(desired, create=False)
@@ -113,20 +117,20 @@ class Applier:
     async def create(self, desired: Object) -> Object | None:
         """Makes the object unless it exists, and leaves it alone when it does; None when it is not ours."""
         kind, name = desired["kind"], name_of(desired)
-        live = self.live(kind, name) or await self._kube.get(kind, self._world.namespace, name)
+        live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
         if live is not None:
-            if self._is_ours(live):
+            if self._is_owned(live):
                 return live
-            self._reject(live)
+            self._record_foreign(live)
             return None
         return await self._write(with_owner(desired, self._world, retain=self._retain), create=True)
 
     async def is_taken(self, kind: str, name: str) -> bool:
         """True when an object that is not ours has the name; it is noted."""
-        live = self.live(kind, name) or await self._kube.get(kind, self._world.namespace, name)
-        if live is None or self._is_ours(live):
+        live = self.get(kind, name) or await self._kube.get(kind, self._world.namespace, name)
+        if live is None or self._is_owned(live):
             return False
-        self._reject(live)
+        self._record_foreign(live)
         return True
 
     async def set_owners(self, *, retain: bool) -> None:
@@ -137,7 +141,7 @@ class Applier:
         """
         self._retain = retain
         for kind in self.children:
-            for live in self.ours(kind).values():
+            for live in self.owned(kind).values():
                 patch = owner_patch(live, self._world, retain=self._retain)
                 if patch and not is_deleting(live):
                     await self.try_patch(live, {"metadata": patch})
@@ -151,16 +155,16 @@ class Applier:
     async def patch(self, live: Object, patch: Mapping[str, Any]) -> Object:
         """Merges a patch into an object of ours."""
         kind, name = live["kind"], name_of(live)
-        return self._keep(kind, name, await self._kube.patch(kind, self._world.namespace, name, patch))
+        return self._cache(kind, name, await self._kube.patch(kind, self._world.namespace, name, patch))
 
     async def try_patch(self, live: Object, patch: Mapping[str, Any]) -> None:
         """Merges a patch that the API server may refuse for good; a refusal is noted."""
         try:
             await self.patch(live, patch)
         except KubernetesError as error:
-            self._note_refusal(live["kind"], name_of(live), error)
+            self._record_refusal(live["kind"], name_of(live), error)
 
-    async def remove(self, live: Object) -> None:
+    async def delete(self, live: Object) -> None:
         """Deletes an object of ours, once."""
         if is_deleting(live):
             return
@@ -169,12 +173,12 @@ class Applier:
         await self._kube.delete(kind, self._world.namespace, name, uid=uid_of(live))
         self.children.get(kind, {}).pop(name, None)
 
-    async def remove_others(self, kind: str, keep: Iterable[str]) -> None:
+    async def prune(self, kind: str, keep: Iterable[str]) -> None:
         """Deletes the world's objects of a kind that are not among those to keep."""
         names = frozenset(keep)
-        for name, live in self.ours(kind).items():
+        for name, live in self.owned(kind).items():
             if name not in names:
-                await self.remove(live)
+                await self.delete(live)
 
     async def remove_annotation(self, asked: Object, key: str) -> None:
         """Takes away an annotation by which an object asked for something, unless it asks for something else by now."""
@@ -190,33 +194,33 @@ class Applier:
         try:
             stored = await (self._kube.create(desired) if create else self._kube.apply(desired))
         except AlreadyExists:
-            self._reject(desired)
+            self._record_foreign(desired)
             return None
         except KubernetesError as error:
-            self._note_refusal(kind, name, error)
+            self._record_refusal(kind, name, error)
             return None
         log.info("%s %s %s/%s", "create" if create else "apply", kind, self._world.namespace, name)
-        self._settled.remember(stored)
-        return self._keep(kind, name, stored)
+        self._applied_versions.remember(stored)
+        return self._cache(kind, name, stored)
 
-    def _note_refusal(self, kind: str, name: str, error: KubernetesError) -> None:
+    def _record_refusal(self, kind: str, name: str, error: KubernetesError) -> None:
         """Notes a verdict on one object and goes on; raises what may pass by itself."""
         if not error.is_rejection:
             raise error
         log.warning("%s %s was refused: %s", kind, name, error)
         self.refused.append(f"{kind} {name}: {error.message}")
 
-    def _keep(self, kind: str, name: str, stored: Object) -> Object:
+    def _cache(self, kind: str, name: str, stored: Object) -> Object:
         self.children.setdefault(kind, {})[name] = stored
         return stored
 
-    def _is_ours(self, live: Mapping[str, Any]) -> bool:
+    def _is_owned(self, live: Mapping[str, Any]) -> bool:
         return belongs_to(live, self._world.uid)
 
-    def _reject(self, live: Object) -> None:
+    def _record_foreign(self, live: Object) -> None:
         uid = annotated_world_uid(live)
         former = (
-            f" (made for a former World: agentworld.dev/adopt={uid} takes it up)" if not self._is_ours(live) else ""
+            f" (made for a former World: agentworld.dev/adopt={uid} takes it up)" if not self._is_owned(live) else ""
         )
         self.foreign.append(f"{live['kind']} {name_of(live)}{former if uid else ''}")
 

@@ -56,13 +56,13 @@ class KubernetesBackend:
         self._applier = applier
         self._world = topology.world.metadata
         self._is_party = bool(topology.party)
-        self._validators = {key.name: key.spec.validator for key in topology.keys}
-        config = applier.our("ConfigMap", objects.membership_config(self._world.name)) or {}
-        self._signing = {str(key): str(value) for key, value in (config.get("data") or {}).items()}
-        self.held = read_keys(self._validators, applier.ours("Secret"))
+        self._validator_of_key = {key.name: key.spec.validator for key in topology.keys}
+        config = applier.get_owned("ConfigMap", objects.membership_config(self._world.name)) or {}
+        self._active_governance_keys = {str(key): str(value) for key, value in (config.get("data") or {}).items()}
+        self.stored_keys = read_keys(self._validator_of_key, applier.owned("Secret"))
         self.peer_ids: dict[str, str] = {}
         self.identities: dict[str, Ed25519Signer] = {}
-        validators = [applier.our("Pod", node.name) for node in topology.nodes if node.kind == "validator"]
+        validators = [applier.get_owned("Pod", node.name) for node in topology.nodes if node.kind == "validator"]
         live = [*validators, *(pod for kind in FOLLOWERS for pod in applier.pods_of(kind))]
         self.pods = {name_of(pod): read_pod_state(name_of(pod), pod) for pod in live if pod is not None}
 
@@ -70,13 +70,15 @@ class KubernetesBackend:
 
     def ring(self, key: str) -> KeyRing:
         """Returns the generations of a key, as its Secrets have them."""
-        validator = self._validators[key]
-        folder = self._applier.live("Secret", objects.key_dir_secret(validator)) if validator else None
-        return self.held[key].ring(key_id_in(folder, "active") if validator else self._signing.get(key, ""))
+        validator = self._validator_of_key[key]
+        folder = self._applier.get("Secret", objects.key_dir_secret(validator)) if validator else None
+        return self.stored_keys[key].ring(
+            key_id_in(folder, "active") if validator else self._active_governance_keys.get(key, "")
+        )
 
     def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
         """Returns the private keys that exist, by generation."""
-        return {item.entry.generation: item.signer for item in self.held[key].usable if item.signer is not None}
+        return {item.entry.generation: item.signer for item in self.stored_keys[key].usable if item.signer is not None}
 
     async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
         """Makes the Secret of a lost key again from a copy: of the validator's key folder, or one that a person has.
@@ -84,10 +86,10 @@ class KubernetesBackend:
         A person may put back the private key alone, or have it in the Secret or publicKey of the manifest. No other key
         is overwritten.
         """
-        copies = await self._copies(key)
+        copies = await self._find_copies(key)
         for entry in trusted:
             name = objects.key_secret(key.name, entry.generation)
-            live = await self._get(name)
+            live = await self._get_secret(name)
             there = keys_in(live)
             copy = there.get(entry.key_id) or copies.get(entry.key_id)
             if copy is None or (there and entry.key_id not in there):
@@ -99,21 +101,21 @@ class KubernetesBackend:
                 await self._applier.create(wanted)
             else:
                 await self._applier.patch(live, {"metadata": _labels_and_annotations(wanted), "data": wanted["data"]})
-            self._read_again(key.name)
+            self._reload_key(key.name)
             return
-        if self.held[key.name].keys or not key.spec.secret_ref:  # else it is the first key of a person's own
-            raise await self._gone(key, trusted[0])
+        if self.stored_keys[key.name].keys or not key.spec.secret_ref:  # else it is the first key of a person's own
+            raise await self._lost_key_error(key, trusted[0])
 
-    async def _copies(self, key: MembershipKey) -> Mapping[str, Ed25519Signer | bytes]:
+    async def _find_copies(self, key: MembershipKey) -> Mapping[str, Ed25519Signer | bytes]:
         """Returns what else has keys of a MembershipKey, by key id."""
         if key.spec.public_key:
             public_key = bytes.fromhex(key.spec.public_key)
             return {key_id_of(public_key): public_key}
         if key.spec.secret_ref is not None:
-            return keys_in(await self._get(key.spec.secret_ref.name))
-        return keys_in(self._applier.live("Secret", objects.key_dir_secret(key.spec.validator)))
+            return keys_in(await self._get_secret(key.spec.secret_ref.name))
+        return keys_in(self._applier.get("Secret", objects.key_dir_secret(key.spec.validator)))
 
-    async def _gone(self, key: MembershipKey, entry: KeyEntry) -> InvalidField:
+    async def _lost_key_error(self, key: MembershipKey, entry: KeyEntry) -> InvalidField:
         """Returns the error that nobody has a key that nodes trust, with the command that restores it."""
         name = objects.key_secret(key.name, entry.generation)
         says = "without it no directory and no revocation can be signed"
@@ -122,7 +124,7 @@ class KubernetesBackend:
             says += " governance can sign"
         state, remedy = "is gone, and with it", "restore it from a backup, or from a copy of its private key:"
         command = f"create secret generic {name} --from-file={files.PRIVATE_KEY}"
-        if await self._get(name) is not None:
+        if await self._get_secret(name) is not None:
             # What is there may be the only copy of another key.
             state, remedy = "does not hold", f"keep what is there: kubectl get secret {name} -o json -n"
             remedy += f" {self._world.namespace} > {name}.json; then put a copy of its private key in its place:"
@@ -134,7 +136,7 @@ class KubernetesBackend:
             remedy=f"{remedy} kubectl {command} -n {self._world.namespace}",
         )
 
-    async def _get(self, secret: str) -> Object | None:
+    async def _get_secret(self, secret: str) -> Object | None:
         return await self._context.kube.get("Secret", self._world.namespace, secret)
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
@@ -142,12 +144,12 @@ class KubernetesBackend:
         signer: Ed25519Signer | bytes
         if key.spec.public_key:
             signer = bytes.fromhex(key.spec.public_key)
-            known = self.held[key.name].by_id(key_id_of(signer))
+            known = self.stored_keys[key.name].by_id(key_id_of(signer))
             if known is not None and known.entry.generation != generation:
                 raise key_reuse_error(key.name, known.entry.key_id, generation)
         elif key.spec.secret_ref is not None:
-            signer = await self._given(key.spec.secret_ref, f"MembershipKey {key.name} spec.secretRef")
-            if self.held[key.name].by_id(signer.key_id):
+            signer = await self._read_referenced_key(key.spec.secret_ref, f"MembershipKey {key.name} spec.secretRef")
+            if self.stored_keys[key.name].by_id(signer.key_id):
                 raise InvalidField(
                     "holds the key of an earlier generation",
                     field=f"Secret {key.spec.secret_ref.name}",
@@ -159,17 +161,17 @@ class KubernetesBackend:
         desired = files.key_secret(self._world, key.name, generation, signer)
         desired["metadata"]["annotations"][SPEC_GENERATION] = str(key.spec.generation)
         await self._applier.create(desired)
-        self._read_again(key.name)
+        self._reload_key(key.name)
 
     async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
         """Notes how far a rotation is with the newest generation; ``store`` writes which governance key signs."""
-        newest = self.held[key].newest
-        live = self._applier.live("Secret", newest.secret) if newest is not None else None
+        newest = self.stored_keys[key].newest
+        live = self._applier.get("Secret", newest.secret) if newest is not None else None
         if newest is not None and newest.progress != progress and live is not None:
             await self._applier.annotate(live, {ROTATION_PROGRESS: format_progress(progress)})
-            self._read_again(key)
-        if active_key_id and not self._validators[key]:
-            self._signing[key] = active_key_id
+            self._reload_key(key)
+        if active_key_id and not self._validator_of_key[key]:
+            self._active_governance_keys[key] = active_key_id
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
         """Writes the Secret that a validator's pod mounts as its key folder."""
@@ -177,18 +179,18 @@ class KubernetesBackend:
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
         """Removes the private half of keys from their Secrets; the public half stays as a record."""
-        for held in self.held[key].usable:
-            live = self._applier.live("Secret", held.secret)
+        for held in self.stored_keys[key].usable:
+            live = self._applier.get("Secret", held.secret)
             if held.entry.key_id in key_ids and live is not None:
                 await self._applier.patch(live, {"data": {files.PRIVATE_KEY: None}})
-        self._read_again(key)
+        self._reload_key(key)
 
-    def _read_again(self, name: str) -> None:
-        self.held.update(read_keys([name], self._applier.ours("Secret")))
+    def _reload_key(self, name: str) -> None:
+        self.stored_keys.update(read_keys([name], self._applier.owned("Secret")))
 
-    async def _given(self, reference: KeyReference, field: str) -> Ed25519Signer:
+    async def _read_referenced_key(self, reference: KeyReference, field: str) -> Ed25519Signer:
         """Returns the key in a Secret that a person brought."""
-        secret = await self._get(reference.name)
+        secret = await self._get_secret(reference.name)
         if secret is None:
             says = "names a Secret that does not exist"
             raise InvalidField(says, field=field, value=reference.name, remedy="create it")
@@ -203,7 +205,7 @@ class KubernetesBackend:
         """
         reference = validator.spec.identity.secret_ref
         name = objects.identity_secret(validator.name) if reference is None else reference.name
-        live = await self._get(name) if lost else None
+        live = await self._get_secret(name) if lost else None
         if lost and lost not in [peer_id_of(signer.public_key) for signer in keys_in(live).values()]:
             says = "gone" if live is None else "of another identity"
             raise InvalidField(
@@ -212,7 +214,7 @@ class KubernetesBackend:
                 remedy=f"restore it from a backup, and do not restart pod {validator.name} before",
             )
         if reference is not None:
-            signer = await self._given(reference, f"Validator {validator.name} spec.identity.secretRef")
+            signer = await self._read_referenced_key(reference, f"Validator {validator.name} spec.identity.secretRef")
         else:
             desired = files.identity_secret(self._world, validator.name, generate())
             if live is not None:
@@ -228,7 +230,7 @@ class KubernetesBackend:
 
     def signed(self) -> SignedDocuments:
         """Returns the documents of the ConfigMap; a damaged entry counts as lost."""
-        config = self._applier.our("ConfigMap", objects.membership_config(self._world.name))
+        config = self._applier.get_owned("ConfigMap", objects.membership_config(self._world.name))
         directory, revocations = None, {}
         for name, data in sorted(data_of(config, "binaryData").items()) if config is not None else ():
             try:
@@ -248,34 +250,34 @@ class KubernetesBackend:
         }
         if signed.directory is not None:
             documents[files.DIRECTORY_FILE] = encode(signed.directory)
-        if documents or self._signing:
+        if documents or self._active_governance_keys:
             desired = documents_config_map(self._world, objects.membership_config(self._world.name), documents)
-            await self._applier.ensure({**desired, "data": dict(sorted(self._signing.items()))})
+            await self._applier.ensure({**desired, "data": dict(sorted(self._active_governance_keys.items()))})
 
     def unsigned(self) -> Mapping[str, bytes]:
         """Returns the documents of the ConfigMap that all signers may write."""
-        return data_of(self._unsigned or {}, "binaryData")
+        return data_of(self._unsigned_config_map or {}, "binaryData")
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
         """Leaves these documents alone in that ConfigMap; Conflict when it was written since it was read.
 
         A party keeps it while it is empty: people hand in there what they have prepared.
         """
-        live = self._unsigned
+        live = self._unsigned_config_map
         desired = documents_config_map(self._world, objects.unsigned_config(self._world.name), files)
         if live is None:
             if files or self._is_party:
                 await self._applier.create(desired)
         elif not (files or self._is_party):
-            await self._applier.remove(live)
+            await self._applier.delete(live)
         elif self.unsigned() != files:
             gone = dict.fromkeys(live.get("binaryData") or {})
             version = {"resourceVersion": live["metadata"]["resourceVersion"]}
             await self._applier.patch(live, {"metadata": version, "binaryData": {**gone, **desired["binaryData"]}})
 
     @property
-    def _unsigned(self) -> Object | None:
-        return self._applier.our("ConfigMap", objects.unsigned_config(self._world.name))
+    def _unsigned_config_map(self) -> Object | None:
+        return self._applier.get_owned("ConfigMap", objects.unsigned_config(self._world.name))
 
     def client(self, node: str, **options: float) -> GatewayClient:
         """Returns the connection to a pod, with the options of ``node_client``."""

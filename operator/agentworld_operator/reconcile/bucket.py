@@ -103,7 +103,7 @@ class _RestorePointSearch:
             source = BucketSource(store, genesis_hash)
             copy = await find_restore_point(source, height=wanted.height, identity=identity)
             if place == own and not copy.is_past:
-                return await self._restored(source, copy, own_keys)
+                return await self._build_handoff(source, copy, own_keys)
         # The own bucket, where new blocks go, may have some already.
         mine: Mapping[int, str | None] = {}
         if own is not None and own.secrets:
@@ -112,16 +112,16 @@ class _RestorePointSearch:
         with self._open(place, _FROM_FIELD) as store:
             source = BucketSource(store, genesis_hash)
             if not _has_own_continuation(mine, {height: await source.block_id(height) for height in mine}, copy.height):
-                found = await self._restored(source, copy, own_keys)
+                found = await self._build_handoff(source, copy, own_keys)
                 return dataclasses.replace(found, past=RestoreSpec(from_=place, height=copy.height))
         # The world was restored once before, and is lost again.
         with self._open(own or place, _STORE_FIELD) as store:
             source = BucketSource(store, genesis_hash)
-            return await self._restored(
+            return await self._build_handoff(
                 source, await find_restore_point(source, height=None, identity=identity), own_keys
             )
 
-    async def _restored(
+    async def _build_handoff(
         self, source: BucketSource, copy: RestorePoint, own_keys: Mapping[str, Ed25519Signer]
     ) -> RestoreHandoff:
         wanted, others = self.world.spec.restore or RestoreSpec(), [*own_keys.values()]

@@ -17,38 +17,38 @@ _REFUSED = "goes on as it is, as a pod with the change is refused"
 _NO_ROOM = "stays until there is room for one pod more than the World has, to try the change on"
 
 
-def explain_canary_failure(here: WorldScope, node: NodePlan) -> str:
+def explain_canary_failure(scope: WorldScope, node: NodePlan) -> str:
     """Returns why a validator stays as it is, where its canary shows that the next pod would not start; else empty."""
-    pod = here.applier.our("Pod", node.name)
-    live = here.applier.our("Pod", canary.canary_name(node.name))
-    if pod is None or live is None or not _is_valid(here, live, _desired_pod(here, node, pod)):
+    pod = scope.applier.get_owned("Pod", node.name)
+    live = scope.applier.get_owned("Pod", canary.canary_name(node.name))
+    if pod is None or live is None or not _is_valid(scope, live, _desired_pod(scope, node, pod)):
         return ""
     trouble = canary.describe_failure(live)
     return f"{_FAILED}: {trouble}" if trouble else ""
 
 
-async def run_canary(here: WorldScope, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
+async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: bool, data_format: int) -> str:
     """Returns what the replacement of a pod that runs waits for; empty once its canary has passed.
 
     Where a quota leaves no room for a canary, a validator that the quorum does not need is one itself.
     """
-    applier, desired = here.applier, _desired_pod(here, node, pod)
-    live = applier.our("Pod", canary.canary_name(node.name))
-    if live is not None and _is_valid(here, live, desired):
+    applier, desired = scope.applier, _desired_pod(scope, node, pod)
+    live = applier.get_owned("Pod", canary.canary_name(node.name))
+    if live is not None and _is_valid(scope, live, desired):
         return "" if canary.has_passed(live) else _IN_PROGRESS
     if live is not None:
-        await applier.remove(live)
+        await applier.delete(live)
         return _IN_PROGRESS
-    claim = applier.live("PersistentVolumeClaim", claim_of(pod))
+    claim = applier.get("PersistentVolumeClaim", claim_of(pod))
     # A claim that goes with the pod is followed by another one, which may be anywhere.
     keeps_volume = claim is not None and not is_deleting(claim)
     for whole in (False, True):  # a LimitRange may want more of each pod than the difference
         made = canary.canary_pod(
-            here.world.metadata,
+            scope.world.metadata,
             desired,
             pod,
             keeps_volume=keeps_volume,
-            now_ms=here.now_ms,
+            now_ms=scope.now_ms,
             whole=whole,
             data_format=data_format,
         )
@@ -60,18 +60,18 @@ async def run_canary(here: WorldScope, node: NodePlan, pod: Object, *, needed: b
     return f"{_NO_ROOM}: {refusal}" if needed else ""
 
 
-async def delete_canaries(here: WorldScope, *, but: Collection[str]) -> None:
+async def delete_canaries(scope: WorldScope, *, but: Collection[str]) -> None:
     """Takes away all canaries but those of some validators."""
     wanted = [canary.canary_name(name) for name in but]
-    for name, pod in here.applier.ours("Pod").items():
+    for name, pod in scope.applier.owned("Pod").items():
         if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in wanted:
-            await here.applier.remove(pod)
+            await scope.applier.delete(pod)
 
 
-def _desired_pod(here: WorldScope, node: NodePlan, pod: Object) -> Object:
-    return validator_pod(here.topology, node, here.context.settings.image, claim=claim_of(pod))
+def _desired_pod(scope: WorldScope, node: NodePlan, pod: Object) -> Object:
+    return validator_pod(scope.topology, node, scope.context.settings.image, claim=claim_of(pod))
 
 
-def _is_valid(here: WorldScope, live: Object, desired: Object) -> bool:
+def _is_valid(scope: WorldScope, live: Object, desired: Object) -> bool:
     is_current = annotation(live, TEMPLATE_HASH) == annotation(desired, TEMPLATE_HASH)
-    return is_current and not is_deleting(live) and not canary.is_expired(live, now_ms=here.now_ms)
+    return is_current and not is_deleting(live) and not canary.is_expired(live, now_ms=scope.now_ms)

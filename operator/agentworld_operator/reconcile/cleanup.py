@@ -42,17 +42,17 @@ FINALIZER = "agentworld.dev/leave"
 until it has left the directory. With it they, or their namespace, could not be deleted once the operator is gone."""
 
 
-def orphaned_pods(here: WorldScope) -> list[str]:
+def orphaned_pods(scope: WorldScope) -> list[str]:
     """Returns the validators whose resource was deleted while their pod is still there."""
-    pods, validators = here.applier.ours("Pod"), here.validators
+    pods, validators = scope.applier.owned("Pod"), scope.validators
     return [name for name, pod in pods.items() if label(pod, COMPONENT_LABEL) == "validator" and name not in validators]
 
 
-def with_forced_removal(here: WorldScope) -> Topology:
+def with_forced_removal(scope: WorldScope) -> Topology:
     """Returns the plan with the removal forced where all who leave were deleted with that annotation on them."""
-    topology, world = here.topology, here.world
+    topology, world = scope.topology, scope.world
     existing = [validator.name for validator in topology.validators]
-    validators = [pod for pod in here.applier.ours("Pod").values() if label(pod, VALIDATOR_LABEL)]
+    validators = [pod for pod in scope.applier.owned("Pod").values() if label(pod, VALIDATOR_LABEL)]
     deleted = [pod for pod in validators if name_of(pod) not in existing]
     forced = bool(deleted) and all(annotation(pod, FORCE_REMOVE) == "true" for pod in deleted)
     if not forced or any(node.leaving for node in topology.nodes):
@@ -62,55 +62,55 @@ def with_forced_removal(here: WorldScope) -> Topology:
     return dataclasses.replace(topology, world=dataclasses.replace(world, metadata=metadata))
 
 
-async def delete_departed_validators(here: WorldScope, directory: Directory) -> list[str]:
+async def delete_departed_validators(scope: WorldScope, directory: Directory) -> list[str]:
     """Takes away the pods, keys and volumes of validators that left the directory; returns their names."""
     # A World that is applied again with fewer replicas must not lose what the others need to vote for that.
     trusted = [key.key_id for member in directory.members for key in member.keys]
-    folders = [secret for secret in here.applier.ours("Secret").values() if label(secret, VALIDATOR_LABEL)]
+    folders = [secret for secret in scope.applier.owned("Secret").values() if label(secret, VALIDATOR_LABEL)]
     seated = [label(secret, VALIDATOR_LABEL) for secret in folders if key_id_in(secret, "active") in trusted]
-    staying, gone = [*here.validators, *orphaned_pods(here), *seated], []
-    for name in orphaned_pods(here):
-        pod = here.applier.children["Pod"][name]
+    staying, gone = [*scope.validators, *orphaned_pods(scope), *seated], []
+    for name in orphaned_pods(scope):
+        pod = scope.applier.children["Pod"][name]
         if find_member(directory, annotation(pod, NODE_ID)) is None:
-            await here.applier.remove(pod)
+            await scope.applier.delete(pod)
             gone.append(name)
-    for kind in ("Secret", "PersistentVolumeClaim") if here.world.spec.deletion_policy == "Delete" else ("Secret",):
-        for obj in here.applier.ours(kind).values():
+    for kind in ("Secret", "PersistentVolumeClaim") if scope.world.spec.deletion_policy == "Delete" else ("Secret",):
+        for obj in scope.applier.owned(kind).values():
             validator = label(obj, VALIDATOR_LABEL)
             if validator and validator not in staying:
-                await here.applier.remove(obj)
+                await scope.applier.delete(obj)
     for name in gone:
-        await post_world_event(here, reasons.VALIDATOR_LEFT, f"{name} has left the directory")
+        await post_world_event(scope, reasons.VALIDATOR_LEFT, f"{name} has left the directory")
     return gone
 
 
-async def clear_force_annotations(here: WorldScope, facts: WorldFacts, departed: Sequence[str]) -> None:
+async def clear_force_annotations(scope: WorldScope, facts: WorldFacts, departed: Sequence[str]) -> None:
     """Takes away the annotations by which people had something forced that is done: they must not force the next."""
-    applier, raw_world, directory = here.applier, here.snapshot.raw_world, facts.membership.in_force
+    applier, raw_world, directory = scope.applier, scope.snapshot.raw_world, facts.membership.in_force
     highest = max((status.head.height for status in facts.statuses.values()), default=0)
-    if annotation(raw_world, CONTINUE_AT) and max(facts.reached, here.stored_height) <= highest:
+    if annotation(raw_world, CONTINUE_AT) and max(facts.reached, scope.status_height) <= highest:
         await applier.remove_annotation(raw_world, CONTINUE_AT)
-    leaving = [name for name, node in here.validators.items() if node.leaving]
-    staying = [node.node_id for node in here.topology.members]
+    leaving = [name for name, node in scope.validators.items() if node.leaving]
+    staying = [node.node_id for node in scope.topology.members]
     staying += facts.membership.elsewhere
     have_left = directory is not None and all(member.member_id in staying for member in directory.members)
     if have_left and (leaving or departed):
-        raw_validators = here.snapshot.raw_validators
+        raw_validators = scope.snapshot.raw_validators
         for raw in (raw_world, *(raw_validators[name] for name in leaving if name in raw_validators)):
             if annotation(raw, FORCE_REMOVE):
                 await applier.remove_annotation(raw, FORCE_REMOVE)
     confirmed = {key_id for status in facts.statuses.values() for key_id in status.revoked}
-    for key in here.topology.keys:
+    for key in scope.topology.keys:
         asked = {entry.key_id for entry in key.spec.revoked}.difference(facts.membership.revocations.unknown)
         if FORCE_REVOKE in key.metadata.annotations and asked and asked <= confirmed:
-            await applier.remove_annotation(here.snapshot.raw_keys[key.name], FORCE_REVOKE)
+            await applier.remove_annotation(scope.snapshot.raw_keys[key.name], FORCE_REVOKE)
 
 
-async def delete_unused_resources(here: WorldScope, directory: Directory | None) -> None:
+async def delete_unused_resources(scope: WorldScope, directory: Directory | None) -> None:
     """Deletes the implied resources of validators that have left the directory and whose pods are gone."""
-    context, world, topology, pods = here.context, here.world, here.topology, here.applier.ours("Pod")
-    for name, raw in here.snapshot.raw_validators.items():
-        node = here.validators.get(name)
+    context, world, topology, pods = scope.context, scope.world, scope.topology, scope.applier.owned("Pod")
+    for name, raw in scope.snapshot.raw_validators.items():
+        node = scope.validators.get(name)
         if node is None:
             continue
         await _drop_finalizer(context, raw)
@@ -123,7 +123,7 @@ async def delete_unused_resources(here: WorldScope, directory: Directory | None)
         return
     # The implied MembershipKeys of validators that are gone, and the Secrets of keys that nothing trusts.
     validators = [validator.name for validator in topology.validators]
-    for raw in here.snapshot.raw_keys.values():
+    for raw in scope.snapshot.raw_keys.values():
         implied = label(raw, IMPLIED_LABEL) == "true" and belongs_to(raw, world.metadata.uid)
         owner = str((raw.get("spec") or {}).get("validator", ""))
         if implied and owner and owner not in validators and not is_deleting(raw):
@@ -131,10 +131,10 @@ async def delete_unused_resources(here: WorldScope, directory: Directory | None)
     trusted = [entry.key_id for member in directory.members for entry in member.keys]
     trusted += [entry.key_id for entry in directory.governance]
     existing = [key.name for key in topology.keys]
-    for secret in here.applier.ours("Secret").values():
+    for secret in scope.applier.owned("Secret").values():
         key = label(secret, KEY_LABEL)
         if key and key not in existing and key_id_in(secret, "key-id") not in trusted:
-            await here.applier.remove(secret)
+            await scope.applier.delete(secret)
 
 
 # What Worlds have left that are gone themselves

@@ -41,7 +41,7 @@ class StatusCache:
     def __init__(self) -> None:
         self._statuses: BoundedDict[str, tuple[str, Mapping[str, Any]]] = BoundedDict(max_size=MAX_CACHED_STATUSES)
 
-    def seen(self, stored: Object) -> Object:
+    def with_written_status(self, stored: Object) -> Object:
         """Returns the object with the status that we gave it, as long as it is what the API server made of that."""
         version, status = self._statuses.get(uid_of(stored), (None, None))
         return stored if version != stored["metadata"]["resourceVersion"] else {**stored, "status": status}
@@ -61,30 +61,32 @@ class StatusThrottle:
     """
 
     def __init__(self) -> None:
-        self._written: dict[str, int] = {}
+        self._written_at_ms: dict[str, int] = {}
 
-    def next_of(self, waiting: Sequence[Object], *, now_ms: int) -> Object | None:
+    def pick_next(self, waiting: Sequence[Object], *, now_ms: int) -> Object | None:
         """Returns the object whose status may be written now, None when it is too early for any."""
         if not waiting or self.due_ms(now_ms) > now_ms:
             return None
-        last = next(reversed(self._written), "")
+        last = next(reversed(self._written_at_ms), "")
         others = [item for item in waiting if uid_of(item) != last]
-        return min(others or waiting, key=lambda item: (item["kind"] != "World", self._written.get(uid_of(item), 0)))
+        return min(
+            others or waiting, key=lambda item: (item["kind"] != "World", self._written_at_ms.get(uid_of(item), 0))
+        )
 
-    def written(self, stored: Object, *, now_ms: int) -> None:
+    def record_write(self, stored: Object, *, now_ms: int) -> None:
         """Notes that a status was written."""
-        self._written.pop(uid_of(stored), None)
-        self._written[uid_of(stored)] = now_ms
+        self._written_at_ms.pop(uid_of(stored), None)
+        self._written_at_ms[uid_of(stored)] = now_ms
 
     def due_ms(self, now_ms: int) -> int:
         """Returns when the next one may be written."""
-        last_ms = next(reversed(self._written.values()), 0)
+        last_ms = next(reversed(self._written_at_ms.values()), 0)
         # A clock that was set back must not keep all statuses as they are.
         return max(last_ms + THROTTLE_INTERVAL_MS, now_ms) if last_ms <= now_ms else now_ms
 
     def forget_others(self, uids: Collection[str]) -> None:
         """Drops what is known of all but these objects."""
-        self._written = {uid: at_ms for uid, at_ms in self._written.items() if uid in uids}
+        self._written_at_ms = {uid: at_ms for uid, at_ms in self._written_at_ms.items() if uid in uids}
 
 
 def node_client(session: aiohttp.ClientSession, address: str, *, request_timeout: float = 3) -> GatewayClient:
@@ -108,16 +110,16 @@ class Context:
     """Connects to the node at an address, as ``node_client`` does."""
     settings: Settings
     now_ms: Callable[[], int] = unix_ms
-    settled: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
-    reported: StatusCache = dataclasses.field(default_factory=StatusCache)
-    pace: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)
+    applied_versions: AppliedVersions = dataclasses.field(default_factory=AppliedVersions)
+    status_cache: StatusCache = dataclasses.field(default_factory=StatusCache)
+    throttle: StatusThrottle = dataclasses.field(default_factory=StatusThrottle)
     membership: dict[str, MembershipResult] = dataclasses.field(default_factory=dict)
     """The last result of the membership driver for each world, by the hash of its genesis."""
     evidence: dict[str, Equivocation | None] = dataclasses.field(default_factory=dict)
     """Proofs that were checked, by their content ids; None for what proves nothing."""
     redeliveries: dict[tuple[str, str], int] = dataclasses.field(default_factory=dict)
     """When each validator was last told to replay its dead letters, by uid of the World and name."""
-    starting: set[str] = dataclasses.field(default_factory=set)
+    awaiting_pod: set[str] = dataclasses.field(default_factory=set)
     """Validators without a pod, for which the height that the world has reached was noted."""
     signing: set[str] = dataclasses.field(default_factory=set)
     """The uids of pods whose nodes sign what they say."""
@@ -136,13 +138,13 @@ class Context:
         """Returns the same with a memory of its own, so that what is known of a world can go with it."""
         return dataclasses.replace(
             self,
-            settled=AppliedVersions(),
-            reported=StatusCache(),
-            pace=StatusThrottle(),
+            applied_versions=AppliedVersions(),
+            status_cache=StatusCache(),
+            throttle=StatusThrottle(),
             membership={},
             evidence={},
             redeliveries={},
-            starting=set(),
+            awaiting_pod=set(),
             signing=set(),
             startups={},
             refreshed=set(),
@@ -151,8 +153,8 @@ class Context:
     def forget_deleted(self, snapshot: ApiSnapshot) -> None:
         """Drops what is known of pods and other objects that a world had, and has no more."""
         uids = {uid_of(live) for objects in snapshot.children.values() for live in objects.values()}
-        self.settled.forget_others(uids)
-        self.pace.forget_others({*uids, uid_of(snapshot.raw_world)})
+        self.applied_versions.forget_others(uids)
+        self.throttle.forget_others({*uids, uid_of(snapshot.raw_world)})
         self.signing.intersection_update(uids)
         for uid in self.startups.keys() - uids:
             del self.startups[uid]

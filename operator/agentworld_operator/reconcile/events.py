@@ -186,6 +186,6 @@ async def post_event(context: Context, about: Object, happened: EventRecord) -> 
         log.warning("event %s of %s: %s", happened.reason, name_of(about), error)
 
 
-async def post_world_event(here: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:
+async def post_world_event(scope: WorldScope, reason: str, message: str, *, kind: str = NORMAL) -> None:
     """Stores an Event about the World."""
-    await post_event(here.context, here.snapshot.raw_world, EventRecord(reason, message, type=kind))
+    await post_event(scope.context, scope.snapshot.raw_world, EventRecord(reason, message, type=kind))

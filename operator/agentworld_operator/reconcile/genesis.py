@@ -79,34 +79,34 @@ class GenesisResult:
     """What a party waits for."""
 
 
-async def ensure_genesis(here: WorldScope, *, acting: bool) -> GenesisResult:
+async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
     """Returns the genesis: as stored, made when the world begins, or recovered from its nodes."""
-    live = here.genesis
+    live = scope.genesis_config_map
     if live is not None:
         if acting:
-            await delete_genesis_pod(here)
-        waiting = await _collect_rekey_signatures(here) if acting else None
-        return _load_and_verify(here, live) if waiting is None else GenesisResult(unsigned=(waiting,))
+            await delete_genesis_pod(scope)
+        waiting = await _collect_rekey_signatures(scope) if acting else None
+        return _load_and_verify(scope, live) if waiting is None else GenesisResult(unsigned=(waiting,))
     if not acting:
         return GenesisResult()
-    if not here.topology.party:
-        return await (_recover(here) if here.has_begun else _create(here))
-    if here.has_begun and (recovered := await _recover(here)).genesis is not None:
+    if not scope.topology.party:
+        return await (_recover(scope) if scope.was_initialized else _create(scope))
+    if scope.was_initialized and (recovered := await _recover(scope)).genesis is not None:
         return recovered
-    found = await obtain_shared_genesis(here)
-    return GenesisResult(next_step=found) if isinstance(found, str) else await _store(here, found)
+    found = await obtain_shared_genesis(scope)
+    return GenesisResult(next_step=found) if isinstance(found, str) else await _store(scope, found)
 
 
-async def _collect_rekey_signatures(here: WorldScope) -> Draft | None:
+async def _collect_rekey_signatures(scope: WorldScope) -> Draft | None:
     """Returns the directory without which a restored world cannot go on, while it lacks signatures."""
-    found = files.read_rekey(here.applier.our("ConfigMap", objects.rekey_config(here.world.name)))
+    found = files.read_rekey(scope.applier.get_owned("ConfigMap", objects.rekey_config(scope.world.name)))
     if found is None or not found[1].lacks():
         return None
-    draft = merge_stored_signatures(here.home, here.topology, found[1])
+    draft = merge_stored_signatures(scope.backend, scope.topology, found[1])
     if draft.lacks():
-        await here.home.save_unsigned({draft.file_name: draft.encode()})
+        await scope.backend.save_unsigned({draft.file_name: draft.encode()})
         return draft
-    await here.applier.ensure(files.rekey_config_map(here.world.metadata, draft, after=found[0]))
+    await scope.applier.ensure(files.rekey_config_map(scope.world.metadata, draft, after=found[0]))
     return None
 
 
@@ -124,41 +124,41 @@ def _with_supported_version(topology: Topology, default_image: str) -> Topology:
     return dataclasses.replace(topology, parameters=parameters)
 
 
-async def _create(here: WorldScope) -> GenesisResult:
+async def _create(scope: WorldScope) -> GenesisResult:
     """Makes and stores the genesis, once every key, identity and module is there."""
-    world, home = here.world, here.home
-    found = await find_modules(here.context.kube, world.metadata.namespace, world.spec.genesis)
+    world, backend = scope.world, scope.backend
+    found = await find_modules(scope.context.kube, world.metadata.namespace, world.spec.genesis)
     if found.problems:
         return GenesisResult(modules=found.problems)
-    topology = _with_supported_version(here.topology, here.context.settings.image.reference)
+    topology = _with_supported_version(scope.topology, scope.context.settings.image.reference)
     try:
-        made = create_genesis(home, topology, home.peer_ids, now_ms=here.now_ms, modules=found.modules)
+        made = create_genesis(backend, topology, backend.peer_ids, now_ms=scope.now_ms, modules=found.modules)
     except InvalidField as error:  # of a state that is not for this world
         return GenesisResult(modules=(error,))
     if made is None:
         return GenesisResult()
-    draft = draft_of_genesis(home, here.topology, made)
+    draft = draft_of_genesis(backend, scope.topology, made)
     if draft.lacks():
-        await home.save_unsigned({draft.file_name: draft.encode()})
+        await backend.save_unsigned({draft.file_name: draft.encode()})
         return GenesisResult(unsigned=(draft,))
     members, modules = len(made.directory.members), len(split_modules(made.modules)[0])
     name, version = f"{world.metadata.namespace}/{world.name}", made.parameters.rules
     log.info("genesis of %s: %d members, %d modules, protocol version %d", name, members, modules, version)
-    return await _store(here, made)
+    return await _store(scope, made)
 
 
-async def _recover(here: WorldScope) -> GenesisResult:
+async def _recover(scope: WorldScope) -> GenesisResult:
     """Returns the genesis that a node still has, and stores it again."""
-    name = objects.genesis_config(here.world.name)
-    for pod in (pod for pod, facts in here.home.pods.items() if facts.address):
+    name = objects.genesis_config(scope.world.name)
+    for pod in (pod for pod, facts in scope.backend.pods.items() if facts.address):
         try:
-            found = await here.home.client(pod).genesis()
-            _verify_recovered(here, found)
+            found = await scope.backend.client(pod).genesis()
+            _verify_recovered(scope, found)
         except AgentWorldError as error:
             log.warning("genesis of pod %s: %s", pod, error)
             continue
         log.warning("ConfigMap %s was lost; recovered from pod %s", name, pod)
-        return await _store(here, found)
+        return await _store(scope, found)
     problem = InvalidField(
         "is gone and no node can give the genesis back",
         remedy="restore it from a backup; a new one would be another world",
@@ -166,35 +166,35 @@ async def _recover(here: WorldScope) -> GenesisResult:
     return GenesisResult(lost={f"ConfigMap {name}": problem})
 
 
-def _load_and_verify(here: WorldScope, live: Object) -> GenesisResult:
+def _load_and_verify(scope: WorldScope, live: Object) -> GenesisResult:
     """Returns the genesis of the ConfigMap, into which others may have written that of another world."""
     result = _parse(live)
-    known_hash = here.status.get("genesisHash")
+    known_hash = scope.stored_status.get("genesisHash")
     if result.genesis is not None and known_hash and known_hash != content_id(encode(result.genesis)):
         return _damaged_result(live, _hash_mismatch_error(known_hash))
     try:
         if result.genesis is not None:
-            check_pinned_genesis(here, result.genesis)
+            check_pinned_genesis(scope, result.genesis)
     except AgentWorldError as error:
         problem = InvalidField(f"holds a genesis that this World may not run: {error}", remedy="correct spec.join")
         return GenesisResult(lost={f"ConfigMap {name_of(live)}": problem})
     return result
 
 
-def _verify_recovered(here: WorldScope, found: Genesis) -> None:
+def _verify_recovered(scope: WorldScope, found: Genesis) -> None:
     """Raises unless the genesis is the known one, or at least signed by keys that we hold."""
-    if found.world_id != here.world.spec.world_id:
+    if found.world_id != scope.world.spec.world_id:
         raise InvalidField("is of another world", field="world_id", value=found.world_id)
-    check_pinned_genesis(here, found)
-    if here.topology.party:
+    check_pinned_genesis(scope, found)
+    if scope.topology.party:
         return
-    if known_hash := here.status.get("genesisHash"):
+    if known_hash := scope.stored_status.get("genesisHash"):
         if known_hash != content_id(encode(found)):
             raise _hash_mismatch_error(known_hash)
         return
     check_first_directory(found.directory)
     check_threshold(found, found.directory)
-    held = [key.entry.key_id for item in here.home.held.values() for key in item.keys]
+    held = [key.entry.key_id for item in scope.backend.stored_keys.values() for key in item.keys]
     if not any(item.key_id in held for item in found.signatures):
         raise InvalidField("is not signed by any key that we hold", field="genesis")
 
@@ -203,12 +203,12 @@ def _hash_mismatch_error(known_hash: str) -> InvalidField:
     return InvalidField("is another than the status remembers", field="genesis", value=known_hash)
 
 
-async def _store(here: WorldScope, genesis: Genesis) -> GenesisResult:
-    if await here.applier.is_taken("ConfigMap", objects.genesis_config(here.world.name)):
+async def _store(scope: WorldScope, genesis: Genesis) -> GenesisResult:
+    if await scope.applier.is_taken("ConfigMap", objects.genesis_config(scope.world.name)):
         return GenesisResult()
     # From here on there is something to lose: first the keys are kept from going with the World.
-    await here.applier.set_owners(retain=here.world.spec.deletion_policy == "Retain")
-    stored = await here.applier.create(files.genesis_config_map(here.world.metadata, encode(genesis)))
+    await scope.applier.set_owners(retain=scope.world.spec.deletion_policy == "Retain")
+    stored = await scope.applier.create(files.genesis_config_map(scope.world.metadata, encode(genesis)))
     # Another operator may have been faster: what is stored counts.
     return GenesisResult() if stored is None else _parse(stored)
 

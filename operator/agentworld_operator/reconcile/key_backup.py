@@ -19,25 +19,25 @@ from agentworld_operator.resources.objects import label
 log = logging.getLogger(__name__)
 
 
-def build_key_backup(here: WorldScope, *, genesis_hash: str) -> SealedKeys:
+def build_key_backup(scope: WorldScope, *, genesis_hash: str) -> SealedKeys:
     """Returns the copy that nodes put into the bucket, signed by governance, and made again only after a change."""
-    home, topology, snapshot = here.home, here.topology, here.snapshot
-    recipients = here.world.spec.backup.recipients
+    backend, topology, snapshot = scope.backend, scope.topology, scope.snapshot
+    recipients = scope.world.spec.backup.recipients
     if not recipients:
         return SealedKeys()
     given = [snapshot.raw_world, *snapshot.raw_validators.values(), *snapshot.raw_keys.values()]
     kept = KeyBackup(
         manifests=[strip_to_manifest(item) for item in given if label(item, IMPLIED_LABEL) != "true"],
-        keys={key.name: BackedUpKey(home.ring(key.name), home.signers(key.name)) for key in topology.keys},
+        keys={key.name: BackedUpKey(backend.ring(key.name), backend.signers(key.name)) for key in topology.keys},
         # One that cannot be read is in an older copy, and the status of the World names it.
         identities={
-            node.node_id: home.identities[node.name] for node in topology.staying if node.name in home.identities
+            node.node_id: backend.identities[node.name] for node in topology.staying if node.name in backend.identities
         },
     )
-    before = _read_previous_backup(here.applier.our("ConfigMap", objects.node_config(here.world.name)) or {})
+    before = _read_previous_backup(scope.applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {})
     try:
-        signers = governance_signers(home, topology)
-        return seal(kept, recipients, before=before, now_ms=here.now_ms, genesis_hash=genesis_hash, signers=signers)
+        signers = governance_signers(backend, topology)
+        return seal(kept, recipients, before=before, now_ms=scope.now_ms, genesis_hash=genesis_hash, signers=signers)
     except NotAvailable as error:
         log.warning("%s", error)
         return before

@@ -192,15 +192,15 @@ async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
 
 
 async def collect_evidence(
-    here: WorldScope, genesis: Genesis, statuses: Mapping[str, NodeStatus]
+    scope: WorldScope, genesis: Genesis, statuses: Mapping[str, NodeStatus]
 ) -> dict[str, Equivocation]:
     """Returns the proofs that nodes tell of, those that hold: no node is believed that another one voted twice."""
-    known = here.context.evidence
+    known = scope.context.evidence
     reported = {content_hash for status in statuses.values() for content_hash in status.proofs}
     for name, status in sorted(statuses.items()):
         if all(content_hash in known for content_hash in status.proofs):
             continue
-        node = here.home.client(name)
+        node = scope.backend.client(name)
         try:
             for item in (await node.evidence()).items:
                 key = evidence_id(item)

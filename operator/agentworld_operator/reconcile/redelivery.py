@@ -38,68 +38,68 @@ CLOCK_SLACK_MS = 1_000
 """How much later than due a node is told: its clock may be a little behind."""
 
 
-async def redeliver(here: WorldScope, statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
+async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
     """Tells each validator that has something to replay now to do so; returns all statuses afterwards."""
-    asked = REPLAY_NOW in (here.snapshot.raw_world["metadata"].get("annotations") or {})
-    dead = [node for name, node in here.validators.items() if name in statuses and statuses[name].alerts.dead]
+    asked = REPLAY_NOW in (scope.snapshot.raw_world["metadata"].get("annotations") or {})
+    dead = [node for name, node in scope.validators.items() if name in statuses and statuses[name].alerts.dead]
     have_run = _send_replay_command if asked else _replay_if_due
-    answers = await asyncio.gather(*(have_run(here, node, statuses[node.name]) for node in dead))
+    answers = await asyncio.gather(*(have_run(scope, node, statuses[node.name]) for node in dead))
     after = {**statuses, **{node.name: said for node, said in zip(dead, answers, strict=True) if said is not None}}
     if asked:
         counts = {name: after[name].alerts.replay.replayed - statuses[name].alerts.replay.replayed for name in statuses}
         says = ", ".join(f"{count} of {name}" for name, count in sorted(counts.items()) if count > 0)
         message = f"dead letters that are sent again, as the World asked: {says or 'none'}"
-        await post_world_event(here, reasons.DEAD_LETTERS_REPLAYED, message)
-        await here.applier.remove_annotation(here.snapshot.raw_world, REPLAY_NOW)
-    due = [_next_replay_ms(here, node, after[node.name].alerts) for node in dead]
-    here.due_ms += [due_ms for due_ms in due if due_ms is not None]
+        await post_world_event(scope, reasons.DEAD_LETTERS_REPLAYED, message)
+        await scope.applier.remove_annotation(scope.snapshot.raw_world, REPLAY_NOW)
+    due = [_next_replay_ms(scope, node, after[node.name].alerts) for node in dead]
+    scope.due_ms += [due_ms for due_ms in due if due_ms is not None]
     return after
 
 
-async def _replay_if_due(here: WorldScope, node: NodePlan, status: NodeStatus) -> NodeStatus | None:
+async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) -> NodeStatus | None:
     """Has a node run if that is due; returns its status afterwards, None when it was not told."""
     seen = status.alerts
-    due_ms = _next_replay_ms(here, node, seen)
-    if due_ms is None or due_ms > here.now_ms:
+    due_ms = _next_replay_ms(scope, node, seen)
+    if due_ms is None or due_ms > scope.now_ms:
         return None
     # 1. A node that has taken over gives its Lease back by itself, when it has run.
-    lease = here.applier.our("Lease", objects.redelivery_lease(here.world.name, node.name))
+    lease = scope.applier.get_owned("Lease", objects.redelivery_lease(scope.world.name, node.name))
     if lease is None or record_of(lease).holder == node.node_id:
         return None
     # 2. Each run has a term of its own, so that a coordinator that stood still since then is refused.
     term = max(record_of(lease).term, seen.replay.term) + 1
-    taken = await _write_lease(here, lease, f"{here.context.settings.own_namespace}/{MANAGER}", term)
+    taken = await _write_lease(scope, lease, f"{scope.context.settings.own_namespace}/{MANAGER}", term)
     if taken is None:
         return None
-    here.context.redeliveries[here.world.metadata.uid, node.name] = here.now_ms
+    scope.context.redeliveries[scope.world.metadata.uid, node.name] = scope.now_ms
     # 3. The node decides: it may have run in the meantime, or know another time. Then it goes on by itself.
-    after = await _send_replay_command(here, node, status, term)
+    after = await _send_replay_command(scope, node, status, term)
     if after is None or after.alerts.replay.last_ms == seen.replay.last_ms:
-        await _write_lease(here, taken, None, term)
+        await _write_lease(scope, taken, None, term)
     return after
 
 
 async def _send_replay_command(
-    here: WorldScope, node: NodePlan, status: NodeStatus, term: int = 0
+    scope: WorldScope, node: NodePlan, status: NodeStatus, term: int = 0
 ) -> NodeStatus | None:
     """Tells a node to begin a run, at once without a term; returns its status afterwards, None when it refused."""
-    signers = {signer.key_id: signer for signer in here.home.signers(node.key).values()}
-    signer, record = signers.get(status.active_key_id), _last_replay(here, node, status.alerts)
+    signers = {signer.key_id: signer for signer in scope.backend.signers(node.key).values()}
+    signer, record = signers.get(status.active_key_id), _last_replay(scope, node, status.alerts)
     if signer is None:
         return None
     command = AlertsCommand(
-        world_id=here.world.spec.world_id,
+        world_id=scope.world.spec.world_id,
         node_id=node.node_id,
         action=REPLAY,
         letters=(),
         term=term,
         last_ms=record.last_ms,
         prefer_capacity_evicted=record.prefer_capacity_evicted,
-        expires_at_ms=here.context.now_ms() + VALID_MS,
+        expires_at_ms=scope.context.now_ms() + VALID_MS,
         key_id=signer.key_id,
         signature=b"",
     )
-    client = here.home.client(node.name)
+    client = scope.backend.client(node.name)
     try:
         await client.command_alerts(sign(command, signer))
         after = NodeStatus.from_json(await client.status())
@@ -109,27 +109,27 @@ async def _send_replay_command(
         return None
 
 
-async def _write_lease(here: WorldScope, lease: Object, holder: str | None, term: int) -> Object | None:
+async def _write_lease(scope: WorldScope, lease: Object, holder: str | None, term: int) -> Object | None:
     """Writes the Lease and returns it as stored, None when somebody else has written it since it was read."""
     version = str(lease["metadata"]["resourceVersion"])
-    lasts_ms = 5 * here.world.spec.replay.interval_ms // 2
+    lasts_ms = 5 * scope.world.spec.replay.interval_ms // 2
     wanted = LeaseWrite(holder=holder, term=term, duration_ms=lasts_ms, expected_version=version)
     spec = lease_spec(lease.get("spec") or {}, wanted, now=lease_time())
     try:
-        return await here.applier.patch(lease, {"metadata": {"resourceVersion": version}, "spec": spec})
+        return await scope.applier.patch(lease, {"metadata": {"resourceVersion": version}, "spec": spec})
     except Conflict:
         return None
 
 
-def _last_replay(here: WorldScope, node: NodePlan, state: AlertsState) -> RedeliveryRecord:
-    rows = {row.get("targetNode"): row for row in here.status.get("replay") or []}
-    return latest_replay(rows.get(node.name, {}), state, now_ms=here.now_ms)
+def _last_replay(scope: WorldScope, node: NodePlan, state: AlertsState) -> RedeliveryRecord:
+    rows = {row.get("targetNode"): row for row in scope.stored_status.get("replay") or []}
+    return latest_replay(rows.get(node.name, {}), state, now_ms=scope.now_ms)
 
 
-def _next_replay_ms(here: WorldScope, node: NodePlan, state: AlertsState) -> int | None:
+def _next_replay_ms(scope: WorldScope, node: NodePlan, state: AlertsState) -> int | None:
     """Returns when to tell a node, at most once an interval; None while there are no dead letters."""
-    told_ms = here.context.redeliveries.get((here.world.metadata.uid, node.name), 0)
-    told = RedeliveryRecord(last_ms=told_ms if told_ms <= here.now_ms else 0)
-    records = (_last_replay(here, node, state), told)
-    due = [next_run_ms(record, here.world.spec.replay, dead=state.dead) for record in records]
+    told_ms = scope.context.redeliveries.get((scope.world.metadata.uid, node.name), 0)
+    told = RedeliveryRecord(last_ms=told_ms if told_ms <= scope.now_ms else 0)
+    records = (_last_replay(scope, node, state), told)
+    due = [next_run_ms(record, scope.world.spec.replay, dead=state.dead) for record in records]
     return max((due_ms + CLOCK_SLACK_MS for due_ms in due if due_ms is not None), default=None)

@@ -46,12 +46,17 @@ _PROGRESS_FIELDS = {"head", "lag", "lastSeenTime", "reconcile", "storage.bucketH
 """What changes in statuses while a world does nothing but commit blocks."""
 
 
-async def write_statuses(here: WorldScope, facts: WorldFacts) -> Mapping[str, Any]:
+async def write_statuses(scope: WorldScope, facts: WorldFacts) -> Mapping[str, Any]:
     """Writes the statuses of a World and of its Validators and MembershipKeys; returns that of the World.
 
     Some wait because they only count more blocks.
     """
-    context, snapshot, raw, seen = here.context, here.snapshot, here.snapshot.raw_world, here.context.reported.seen
+    context, snapshot, raw, seen = (
+        scope.context,
+        scope.snapshot,
+        scope.snapshot.raw_world,
+        scope.context.status_cache.with_written_status,
+    )
     told = world_status(facts, seen(raw))
     world_changes = [*world_events(seen(raw), told)]
     writes_world_last = _has_failed(raw)
@@ -65,11 +70,11 @@ async def write_statuses(here: WorldScope, facts: WorldFacts) -> Mapping[str, An
         if stored := snapshot.raw_validators.get(node.name):
             new = validator_status(facts, node, seen(stored))
             statuses.append((stored, new, [*validator_events(seen(stored), new, epoch=epoch)]))
-    referenced_ids = await asyncio.gather(*(_read_referenced_key_id(here, key) for key in here.topology.keys))
-    for key, referenced_id in zip(here.topology.keys, referenced_ids, strict=True):
+    referenced_ids = await asyncio.gather(*(_read_referenced_key_id(scope, key) for key in scope.topology.keys))
+    for key, referenced_id in zip(scope.topology.keys, referenced_ids, strict=True):
         if stored := snapshot.raw_keys.get(key.name):
             new = key_status(facts, key, seen(stored), referenced_key_id=referenced_id)
-            here.due_ms.append(milliseconds_of(new.get("progressDeadline")))
+            scope.due_ms.append(milliseconds_of(new.get("progressDeadline")))
             statuses.append((stored, new, [*key_events(seen(stored), new)]))
     waiting = [(stored, status) for stored, status, _ in statuses if _differs_only_in_progress(context, stored, status)]
     for stored, status, changes in statuses:
@@ -79,22 +84,22 @@ async def write_statuses(here: WorldScope, facts: WorldFacts) -> Mapping[str, An
     for happened in records:
         await post_event(context, raw, happened)
     await _write_problem_annotation(context, raw, told)
-    await _write_throttled(here, waiting)
+    await _write_throttled(scope, waiting)
     if writes_world_last:
         await _write_status(context, raw, told, world_changes)
     return told
 
 
-async def _write_throttled(here: WorldScope, waiting: Sequence[tuple[Object, Mapping[str, Any]]]) -> None:
+async def _write_throttled(scope: WorldScope, waiting: Sequence[tuple[Object, Mapping[str, Any]]]) -> None:
     """Write one of the statuses that only count more blocks, if it is time for one."""
-    context = here.context
-    chosen = context.pace.next_of([stored for stored, _ in waiting], now_ms=here.now_ms)
+    context = scope.context
+    chosen = context.throttle.pick_next([stored for stored, _ in waiting], now_ms=scope.now_ms)
     for stored, status in waiting:
         if stored is chosen:
             await _write_status(context, stored, status)
-            context.pace.written(stored, now_ms=here.now_ms)
+            context.throttle.record_write(stored, now_ms=scope.now_ms)
     if len(waiting) > (chosen is not None):
-        here.due_ms.append(context.pace.due_ms(here.now_ms))
+        scope.due_ms.append(context.throttle.due_ms(scope.now_ms))
 
 
 def _has_failed(world: Object) -> bool:
@@ -105,7 +110,7 @@ def _has_failed(world: Object) -> bool:
     return degraded_reason_of(world.get("status") or {}) == reasons.RECONCILE_FAILED
 
 
-async def _read_referenced_key_id(here: WorldScope, key: MembershipKey) -> str:
+async def _read_referenced_key_id(scope: WorldScope, key: MembershipKey) -> str:
     """Return the id of the key in the Secret of ``spec.secretRef``, or an empty string if there is none.
 
     The operator works with a copy of the key, so the Secret may be deleted or emptied without harm.
@@ -113,7 +118,7 @@ async def _read_referenced_key_id(here: WorldScope, key: MembershipKey) -> str:
     reference = key.spec.secret_ref
     if reference is None:
         return ""
-    secret = await here.context.kube.get("Secret", here.world.metadata.namespace, reference.name)
+    secret = await scope.context.kube.get("Secret", scope.world.metadata.namespace, reference.name)
     try:
         return read_private_key(secret, reference.key, where=reference.name).key_id if secret else ""
     except InvalidField:
@@ -122,7 +127,7 @@ async def _read_referenced_key_id(here: WorldScope, key: MembershipKey) -> str:
 
 def _differs_only_in_progress(context: Context, stored: Object, status: Mapping[str, Any]) -> bool:
     """True when a status differs from the stored one in nothing but how many blocks there are."""
-    before = context.reported.seen(stored).get("status") or {}
+    before = context.status_cache.with_written_status(stored).get("status") or {}
     patch = merge_patch(before, status)
     old, new = ([{**row, "height": 0} for row in item.get("parties") or []] for item in (before, status))
     if old == new and patch.pop("parties", None):
@@ -159,7 +164,7 @@ async def report_invalid(context: Context, snapshot: ApiSnapshot) -> None:
         events = world_events if raw["kind"] == "World" else key_events
         if raw is world and writes_world_last:
             await _write_problem_annotation(context, raw, status)
-        await _write_status(context, raw, status, [*events(context.reported.seen(raw), status)])
+        await _write_status(context, raw, status, [*events(context.status_cache.with_written_status(raw), status)])
         context.refreshed.add(uid_of(raw))
         if raw is world and not writes_world_last:
             await _write_problem_annotation(context, raw, status)
@@ -216,7 +221,7 @@ async def _write_status(
     A resource may be gone by then.
     """
     patch = merge_patch(stored.get("status") or {}, status)
-    if not patch or status == context.reported.seen(stored).get("status"):
+    if not patch or status == context.status_cache.with_written_status(stored).get("status"):
         return False
     kind, namespace = stored["kind"], stored["metadata"]["namespace"]
     try:
@@ -226,7 +231,7 @@ async def _write_status(
             raise
         log.debug("%s %s went before its status was written", kind, name_of(stored))
     else:
-        context.reported.remember(answer, status)
+        context.status_cache.remember(answer, status)
     for happened in changes:
         await post_event(context, stored, happened)
     return True

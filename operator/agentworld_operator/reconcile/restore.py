@@ -36,44 +36,44 @@ from agentworld_operator.resources.objects import (
 log = logging.getLogger(__name__)
 
 
-async def restore_world(here: WorldScope) -> AdoptionResult:
+async def restore_world(scope: WorldScope) -> AdoptionResult:
     """Lets a World begin with a copy, if it asks for one or has been brought one; its nodes take the blocks."""
-    world, kube = here.world, here.context.kube
-    given = here.applier.live("Secret", handoff_secret_name(world.name))
+    world, kube = scope.world, scope.context.kube
+    given = scope.applier.get("Secret", handoff_secret_name(world.name))
     if given is not None:
-        return await _restore_from_handoff(here, given)
-    if here.has_begun or world.spec.restore is None or world.spec.paused:
+        return await _restore_from_handoff(scope, given)
+    if scope.was_initialized or world.spec.restore is None or world.spec.paused:
         return AdoptionResult()
     try:
-        found = await read_restore_point(kube, here.topology, now_ms=here.now_ms)
-        made = await _create_missing_resources(here, found)
+        found = await read_restore_point(kube, scope.topology, now_ms=scope.now_ms)
+        made = await _create_missing_resources(scope, found)
     except KubernetesError:
         raise
     except AgentWorldError as error:
-        return AdoptionResult(obstacle=(reasons.NOT_RESTORED, f"nothing is made before the copy can be used: {error}"))
+        return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"nothing is made before the copy can be used: {error}"))
     if made:
-        return AdoptionResult(obstacle=(reasons.STARTING, f"made again from the bucket: {', '.join(made)}"))
+        return AdoptionResult(blocker=(reasons.STARTING, f"made again from the bucket: {', '.join(made)}"))
     if found.renewal is not None:
         # Others would be made if this operator were killed before the genesis is there, so they are kept first.
         secret = found.manifest(world.name)
         await kube.create({**secret, "metadata": {**secret["metadata"], "namespace": world.metadata.namespace}})
-        return AdoptionResult(obstacle=(reasons.STARTING, "the validators get new keys"))
-    return await _initialize(here, found)
+        return AdoptionResult(blocker=(reasons.STARTING, "the validators get new keys"))
+    return await _initialize(scope, found)
 
 
-async def _restore_from_handoff(here: WorldScope, given: Object) -> AdoptionResult:
+async def _restore_from_handoff(scope: WorldScope, given: Object) -> AdoptionResult:
     """Takes up what `agentworld restore` has brought; the Secret is deleted then, as keys must not stay in it."""
-    world, begun = here.world, here.has_begun
+    world, begun = scope.world, scope.was_initialized
     try:
         found = RestoreHandoff.read(data_of(given))
     except AgentWorldError as error:
         return AdoptionResult() if begun else _reject_handoff(world.name, str(error))
     if begun:
-        stored = here.genesis
+        stored = scope.genesis_config_map
         if stored is None:
             return AdoptionResult()
         if data_of(stored, "binaryData").get(files.GENESIS_FILE) == encode(found.genesis):
-            await here.applier.remove(given)
+            await scope.applier.delete(given)
             return AdoptionResult()
         says = "is not taken up: this World had begun anew before it came, and is another. To go on with the restored"
         says += " one, apply what `agentworld restore --manifests` prints in another namespace"
@@ -89,23 +89,23 @@ async def _restore_from_handoff(here: WorldScope, given: Object) -> AdoptionResu
         return _reject_handoff(
             world.name, "the World names no bucket in spec.storage.objectStore, where its blocks are"
         )
-    result = await _initialize(here, found)
+    result = await _initialize(scope, found)
     if result.adopted:
-        await here.applier.remove(given)
+        await scope.applier.delete(given)
     return result
 
 
-async def _initialize(here: WorldScope, found: RestoreHandoff) -> AdoptionResult:
+async def _initialize(scope: WorldScope, found: RestoreHandoff) -> AdoptionResult:
     """Makes the keys and the genesis of a restored world.
 
     The genesis comes last, so that an operator which is killed goes on here.
     """
-    world, applier = here.world, here.applier
+    world, applier = scope.world, scope.applier
     await applier.set_owners(retain=world.spec.deletion_policy == "Retain")
-    if wrong := await _create_keys(here, found):
+    if wrong := await _create_keys(scope, found):
         says = f"there are other keys in {listing(wrong)}, made before this one was asked for"
         says += "; keep a copy of these Secrets elsewhere, then delete them"
-        return AdoptionResult(obstacle=(reasons.NOT_RESTORED, says))
+        return AdoptionResult(blocker=(reasons.NOT_RESTORED, says))
     genesis = files.genesis_config_map(world.metadata, encode(found.genesis))
     genesis["metadata"]["annotations"][REACHED_HEIGHT] = str(found.height)
     if found.past is not None:
@@ -113,7 +113,7 @@ async def _initialize(here: WorldScope, found: RestoreHandoff) -> AdoptionResult
     if found.renewal is not None:
         await applier.create(files.rekey_config_map(world.metadata, found.renewal, after=found.height))
     if await applier.create(genesis) is None:
-        return AdoptionResult(obstacle=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
+        return AdoptionResult(blocker=(reasons.NOT_RESTORED, f"ConfigMap {genesis_config(world.name)} cannot be made"))
     log.info("World %s/%s is restored at block %d", world.metadata.namespace, world.name, found.height)
     says = f"goes on from its bucket, at block {found.height}. Its genesis is {content_id(encode(found.genesis))}"
     if not (world.spec.restore and world.spec.restore.genesis_hash):
@@ -123,15 +123,15 @@ async def _initialize(here: WorldScope, found: RestoreHandoff) -> AdoptionResult
 
 def _reject_handoff(world: str, why: str) -> AdoptionResult:
     says = f"Secret {handoff_secret_name(world)} cannot be used: {why}"
-    return AdoptionResult(obstacle=(reasons.FORMER_WORLD, says))
+    return AdoptionResult(blocker=(reasons.FORMER_WORLD, says))
 
 
-async def _create_missing_resources(here: WorldScope, found: RestoreHandoff) -> list[str]:
+async def _create_missing_resources(scope: WorldScope, found: RestoreHandoff) -> list[str]:
     """Makes the Validators and MembershipKeys that people had made, and have not applied again; returns them.
 
     The Secrets that Validators name for their identities come before them.
     """
-    topology, kube, namespace = here.topology, here.context.kube, here.world.metadata.namespace
+    topology, kube, namespace = scope.topology, scope.context.kube, scope.world.metadata.namespace
     present = {(type(item).__name__, item.name) for item in (*topology.validators, *topology.keys)}
     lacking = [item for item in found.kept.manifests if (item["kind"], name_of(item)) not in present]
     members = [item for item in lacking if item["kind"] != "World"]
@@ -144,12 +144,12 @@ async def _create_missing_resources(here: WorldScope, found: RestoreHandoff) -> 
     return made
 
 
-async def _create_keys(here: WorldScope, found: RestoreHandoff) -> list[str]:
+async def _create_keys(scope: WorldScope, found: RestoreHandoff) -> list[str]:
     """Makes the Secrets with keys and identities, and the ConfigMap of what governance has signed.
 
     Returns the Secrets that have other keys already.
     """
-    world, applier, wrong = here.world, here.applier, []
+    world, applier, wrong = scope.world, scope.applier, []
     for name, key in found.kept.keys.items():
         for entry in key.ring.generations:
             signer = key.signers.get(entry.generation, entry.public_key)
@@ -159,14 +159,14 @@ async def _create_keys(here: WorldScope, found: RestoreHandoff) -> list[str]:
             if stored is not None and key_id_in(stored, "key-id") != entry.key_id:
                 wrong.append(name_of(secret))
     signing = {name: key.ring.active_key_id for name, key in found.kept.keys.items()}
-    for node in here.topology.staying:
+    for node in scope.topology.staying:
         if (identity := found.kept.identities.get(node.node_id)) is not None:
             await applier.create(files.identity_secret(world.metadata, node.name, identity))
         if (held := found.kept.keys.get(node.key)) is not None:
             folder = files.key_dir_secret(world.metadata, node.name, held.signers, signing[node.key])
             await applier.create(folder)
     statements = {f"revocation-{item.key_id}.cbor": encode(item) for item in found.revocations.statements}
-    governance = {name: signing[name] for name in here.topology.governance_keys if name in signing}
+    governance = {name: signing[name] for name in scope.topology.governance_keys if name in signing}
     signed = files.documents_config_map(world.metadata, membership_config(world.name), statements)
     await applier.create({**signed, "data": governance})
     return wrong

@@ -45,15 +45,15 @@ CHANGED, KEPT, LATE = "changed", "kept from an edit", "kept from another default
 """What a pass has done about the Deployment of gateways or observers that is to change."""
 
 
-def next_deployment(here: WorldScope, kind: str) -> tuple[Object, str]:
+def next_deployment(scope: WorldScope, kind: str) -> tuple[Object, str]:
     """Returns the Deployment of the gateways or observers, and what that does about a change, empty without one.
 
     An edit of the World is followed at once. Another default image, which comes with a new chart, waits for the World's
     turn, and what a new operator would write otherwise about a Deployment comes with the next of the two. While nothing
     may change, the pods stay as they are.
     """
-    desired = follower_deployment(here.topology, kind, here.context.settings.image)
-    live = here.applier.our("Deployment", name_of(desired))
+    desired = follower_deployment(scope.topology, kind, scope.context.settings.image)
+    live = scope.applier.get_owned("Deployment", name_of(desired))
     if live is not None and replaces_in_place(live):
         desired["spec"]["strategy"] = IN_PLACE_STRATEGY
     noted = annotation(live, TEMPLATE_HASH) if live else ""
@@ -61,7 +61,7 @@ def next_deployment(here: WorldScope, kind: str) -> tuple[Object, str]:
         return desired, ""
     template = live["spec"]["template"]
     has_other_image = image_of(template) != image_of(desired["spec"]["template"])
-    had = follower_hash(here.topology, kind, Image(reference=image_of(template)))
+    had = follower_hash(scope.topology, kind, Image(reference=image_of(template)))
     if not noted:
         # Older operators note nothing, and have followed each edit at once.
         if not has_other_image:
@@ -70,37 +70,37 @@ def next_deployment(here: WorldScope, kind: str) -> tuple[Object, str]:
     is_edited = noted.partition(".")[0] != had
     is_late = has_other_image and not is_edited
     # One that is under way already, maybe to an image that is not there, goes on to the right one.
-    may_follow = is_edited or (is_late and (here.context.turns.has(_key(here)) or is_rolling(live)))
+    may_follow = is_edited or (is_late and (scope.context.turns.has(_key(scope)) or is_rolling(live)))
     serves = bool((live.get("status") or {}).get("readyReplicas"))
-    if may_follow and (_hold(here) is None or not serves):
+    if may_follow and (_hold(scope) is None or not serves):
         return desired, CHANGED
     desired["spec"]["template"] = template
     desired["metadata"]["annotations"][TEMPLATE_HASH] = noted
     return desired, KEPT if is_edited else LATE if is_late else ""
 
 
-async def advance_rollout(here: WorldScope, facts: WorldFacts) -> WorldFacts:
+async def advance_rollout(scope: WorldScope, facts: WorldFacts) -> WorldFacts:
     """Replaces the next validator, if one may be; returns the facts with what the roll is about, and waits for."""
-    step = _next(here, facts)
+    step = _next(scope, facts)
     is_under_way = step is not None and not step.held
-    await delete_canaries(here, but=facts.outdated if is_under_way else ())
-    if step is not None and step.replace and (pod := here.applier.our("Pod", step.replace)):
-        node = here.validators[step.replace]
+    await delete_canaries(scope, but=facts.outdated if is_under_way else ())
+    if step is not None and step.replace and (pod := scope.applier.get_owned("Pod", step.replace)):
+        node = scope.validators[step.replace]
         data_format = facts.statuses[node.name].data_format if node.name in facts.statuses else 0
-        waits = await run_canary(here, node, pod, needed=_is_needed(facts, node), data_format=data_format)
+        waits = await run_canary(scope, node, pod, needed=_is_needed(facts, node), data_format=data_format)
         if waits:
-            step = RollStep(waits=f"{node.name} {waits}", until_ms=here.now_ms + RECHECK_MS)
+            step = RollStep(waits=f"{node.name} {waits}", until_ms=scope.now_ms + RECHECK_MS)
         elif others := _wait_for_parties(facts, node):
             step = others
-        elif _is_late(here, node.name) and not here.context.turns.resume(_key(here), now_ms=here.now_ms):
-            step = RollStep(held=True, waits=_describe_turns(here), until_ms=here.now_ms + TURN_RECHECK_MS)
+        elif _is_late(scope, node.name) and not scope.context.turns.resume(_key(scope), now_ms=scope.now_ms):
+            step = RollStep(held=True, waits=_describe_turns(scope), until_ms=scope.now_ms + TURN_RECHECK_MS)
         else:
-            await here.applier.remove(pod)
-            await delete_canaries(here, but=[name for name in facts.outdated if name != node.name])
+            await scope.applier.delete(pod)
+            await delete_canaries(scope, but=[name for name in facts.outdated if name != node.name])
     outdated = (*_deployments(facts, KEPT), *_deployments(facts, LATE), *facts.outdated)
-    if _hold(here) is None:
-        image_fails = _does_default_image_fail(here, facts)
-        here.context.turns.observe(_key(here), outdated=facts.outdated, image_fails=image_fails, now_ms=here.now_ms)
+    if _hold(scope) is None:
+        image_fails = _does_default_image_fail(scope, facts)
+        scope.context.turns.observe(_key(scope), outdated=facts.outdated, image_fails=image_fails, now_ms=scope.now_ms)
     return dataclasses.replace(facts, roll=step, outdated=outdated)
 
 
@@ -111,64 +111,64 @@ def _wait_for_parties(facts: WorldFacts, node: NodePlan) -> RollStep | None:
     return wait_for_others(facts.directory, node.node_id, present=facts.present, now_ms=facts.now_ms)
 
 
-def _next(here: WorldScope, facts: WorldFacts) -> RollStep | None:
+def _next(scope: WorldScope, facts: WorldFacts) -> RollStep | None:
     """Returns what may be done now: the next validator to replace, or what the roll waits for."""
-    strategy, hold = here.world.spec.update_strategy, _hold(here)
+    strategy, hold = scope.world.spec.update_strategy, _hold(scope)
     kept, others = _deployments(facts, KEPT), _deployments(facts, LATE)
-    nodes = [_node(here, facts, node) for node in facts.validators if not facts.is_suspended(node)]
-    late = [node.name for node in nodes if node.outdated and not node.keep and _is_late(here, node.name)]
+    nodes = [_node(scope, facts, node) for node in facts.validators if not facts.is_suspended(node)]
+    late = [node.name for node in nodes if node.outdated and not node.keep and _is_late(scope, node.name)]
     # Whatever only another default image has changed waits for the World's turn.
     turn = ""
     if hold is None and (others or (late and strategy.type == "RollingUpdate")):
-        turn = _wait_for_turn(here, nodes)
+        turn = _wait_for_turn(scope, nodes)
         if turn:
             nodes = [dataclasses.replace(node, outdated=node.outdated and node.name not in late) for node in nodes]
-    followers = _rolling(here, facts, coming=[*_deployments(facts, CHANGED), *([] if turn else others)])
-    step = next_step(nodes, strategy, now_ms=here.now_ms, followers=followers)
+    followers = _rolling(scope, facts, coming=[*_deployments(facts, CHANGED), *([] if turn else others)])
+    step = next_step(nodes, strategy, now_ms=scope.now_ms, followers=followers)
     if step is not None and step.replace and not any(node.name in facts.statuses for node in facts.validators):
         step = RollStep(waits="no validator answers")
     if step is None and hold is not None and (kept or others):
         step = hold
     if step is None and (turn or followers):
         later_ms = TURN_RECHECK_MS if turn else RECHECK_MS
-        step = RollStep(held=bool(turn), waits=turn or followers, until_ms=here.now_ms + later_ms)
+        step = RollStep(held=bool(turn), waits=turn or followers, until_ms=scope.now_ms + later_ms)
     if step is None or (step.held and not followers):
         if not any(node.lacks for node in nodes):
-            here.context.turns.end(_key(here))
+            scope.context.turns.end(_key(scope))
         return step
-    return step if step.replace else dataclasses.replace(step, until_ms=here.now_ms + RECHECK_MS)
+    return step if step.replace else dataclasses.replace(step, until_ms=scope.now_ms + RECHECK_MS)
 
 
 def _deployments(facts: WorldFacts, change: str) -> list[str]:
     return [name for name, found in facts.deployments.items() if found == change]
 
 
-def _key(here: WorldScope) -> str:
+def _key(scope: WorldScope) -> str:
     """Returns what a World is called among those that take turns."""
-    return f"{here.world.metadata.namespace}/{here.world.name}"
+    return f"{scope.world.metadata.namespace}/{scope.world.name}"
 
 
-def _hold(here: WorldScope) -> RollStep | None:
-    return hold_of(here.world.spec.update_strategy, now_ms=here.now_ms)
+def _hold(scope: WorldScope) -> RollStep | None:
+    return hold_of(scope.world.spec.update_strategy, now_ms=scope.now_ms)
 
 
-def _wait_for_turn(here: WorldScope, nodes: Sequence[RollNode]) -> str:
+def _wait_for_turn(scope: WorldScope, nodes: Sequence[RollNode]) -> str:
     """Takes a turn for another default image; returns what that waits for, empty once it is this World's turn."""
-    turns, key = here.context.turns, _key(here)
+    turns, key = scope.context.turns, _key(scope)
     away = next((node for node in nodes if node.lacks and not node.outdated), None)
     if away is not None and not turns.has(key):
         return f"{away.name} {away.lacks}"
-    if turns.take(key, now_ms=here.now_ms):
+    if turns.take(key, now_ms=scope.now_ms):
         return ""
-    return _describe_turns(here)
+    return _describe_turns(scope)
 
 
-def _describe_turns(here: WorldScope) -> str:
+def _describe_turns(scope: WorldScope) -> str:
     """Return which rollouts of other Worlds this World waits for, and which of them are stuck."""
-    turns = here.context.turns
-    ahead = turns.ahead_of(_key(here), now_ms=here.now_ms)
+    turns = scope.context.turns
+    ahead = turns.ahead_of(_key(scope), now_ms=scope.now_ms)
     message = f"it is the turn of {listing(ahead)}: a new default image reaches a few Worlds at a time"
-    if stuck := [world for world in ahead if turns.is_stuck(world, now_ms=here.now_ms)]:
+    if stuck := [world for world in ahead if turns.is_stuck(world, now_ms=scope.now_ms)]:
         message += (
             f". The rollouts of {listing(stuck)} are stuck, because pods with the new image do not get ready there."
             " Ask the cluster's administrator to check node.image of the chart and the conditions of these Worlds"
@@ -176,7 +176,7 @@ def _describe_turns(here: WorldScope) -> str:
     return message
 
 
-def _does_default_image_fail(here: WorldScope, facts: WorldFacts) -> bool:
+def _does_default_image_fail(scope: WorldScope, facts: WorldFacts) -> bool:
     """Return whether a pod with the default image fails in a way that the image may have caused.
 
     A pod that was refused, or was never scheduled, says nothing about its image.
@@ -185,32 +185,37 @@ def _does_default_image_fail(here: WorldScope, facts: WorldFacts) -> bool:
     for name, pod in {**facts.gateways, **facts.observers}.items():
         if pod.has_run and not (pod.ready or pod.finished):
             failing.add(name)
-    for name, live in here.applier.children.get("Pod", {}).items():
+    for name, live in scope.applier.children.get("Pod", {}).items():
         is_failed_canary = (
             label(live, COMPONENT_LABEL) == CANARY and (live.get("status") or {}).get("phase") == "Failed"
         )
         does_not_start = read_pod_state(name, live).reason in (reasons.IMAGE_PULL_FAILED, reasons.NODE_CRASHING)
         fails = name in failing or is_failed_canary or does_not_start
         images = [container.get("image") for container in live["spec"]["containers"]]
-        if fails and not is_deleting(live) and here.context.settings.image.reference in images:
+        if fails and not is_deleting(live) and scope.context.settings.image.reference in images:
             return True
     return False
 
 
-def _is_late(here: WorldScope, name: str) -> bool:
+def _is_late(scope: WorldScope, name: str) -> bool:
     """True when nothing but the default image has changed since the pod of a validator was made."""
-    pod, node = here.applier.our("Pod", name), here.validators[name]
-    if pod is None or annotation(pod, TEMPLATE_HASH) == template_hash(here.topology, node, here.context.settings.image):
+    pod, node = scope.applier.get_owned("Pod", name), scope.validators[name]
+    if pod is None or annotation(pod, TEMPLATE_HASH) == template_hash(
+        scope.topology, node, scope.context.settings.image
+    ):
         return False
-    return annotation(pod, TEMPLATE_HASH) == template_hash(here.topology, node, Image(reference=image_of(pod)))
+    return annotation(pod, TEMPLATE_HASH) == template_hash(scope.topology, node, Image(reference=image_of(pod)))
 
 
-def _rolling(here: WorldScope, facts: WorldFacts, *, coming: Sequence[str]) -> str:
+def _rolling(scope: WorldScope, facts: WorldFacts, *, coming: Sequence[str]) -> str:
     """Returns which followers are being replaced; that one finds no place says nothing about validators."""
     rolling = []
     for kind, pods in (("gateway", facts.gateways), ("observer", facts.observers)):
-        name = objects.follower_name(here.world.name, kind)
-        live, troubles = here.applier.our("Deployment", name), [pod.reason for pod in pods.values() if pod.reason]
+        name = objects.follower_name(scope.world.name, kind)
+        live, troubles = (
+            scope.applier.get_owned("Deployment", name),
+            [pod.reason for pod in pods.values() if pod.reason],
+        )
         if live is None or reasons.UNSCHEDULABLE in troubles:
             continue
         if name in coming or is_rolling(live) or (facts.outdated and not is_status_current(live)):
@@ -218,23 +223,23 @@ def _rolling(here: WorldScope, facts: WorldFacts, *, coming: Sequence[str]) -> s
     return f"being replaced: {listing(rolling)}" if rolling else ""
 
 
-def _node(here: WorldScope, facts: WorldFacts, node: NodePlan) -> RollNode:
+def _node(scope: WorldScope, facts: WorldFacts, node: NodePlan) -> RollNode:
     return RollNode(
         name=node.name,
         outdated=facts.pod(node.name).exists and node.name in facts.outdated and not node.leaving,
         writes=facts.writer[0] == node.node_id,
         lacks=next(_lacks(facts, node), ""),
         votes=facts.can_vote(node),
-        keep=_why_to_keep(facts, node) or _what_goes_with(here, facts, node) or explain_canary_failure(here, node),
+        keep=_why_to_keep(facts, node) or _what_goes_with(scope, facts, node) or explain_canary_failure(scope, node),
         strangers=_strangers(facts, node),
     )
 
 
-def _what_goes_with(here: WorldScope, facts: WorldFacts, node: NodePlan) -> str:
+def _what_goes_with(scope: WorldScope, facts: WorldFacts, node: NodePlan) -> str:
     """Returns what would be lost with a pod that alone keeps Kubernetes from deleting its volume."""
-    pod = here.applier.our("Pod", node.name)
+    pod = scope.applier.get_owned("Pod", node.name)
     claim = claim_of(pod) if pod is not None else ""
-    live = here.applier.live("PersistentVolumeClaim", claim)
+    live = scope.applier.get("PersistentVolumeClaim", claim)
     others = [facts.statuses.get(other.name) for other in facts.validators if other.name != node.name]
     # A claim that is younger than the pod was made in the place of the one that the pod has mounted.
     is_kept = live is not None and not is_deleting(live) and (pod is None or _made_ms(live) <= _made_ms(pod))
@@ -275,7 +280,7 @@ def _lacks(facts: WorldFacts, node: NodePlan) -> Iterator[str]:
         yield "has yet to hear which keys are revoked"
     if node.votes and not status.voting:
         yield "does not vote yet"
-    if not (pod.ready and pod.settled):
+    if not (pod.ready and pod.was_ready):
         yield "is not ready yet"
 
 

@@ -36,7 +36,7 @@ class WorldScope:
     """When to look again although nothing may tell us to."""
 
     @functools.cached_property
-    def home(self) -> KubernetesBackend:
+    def backend(self) -> KubernetesBackend:
         """Keys and nodes of the world, read when they are first needed: what was left for it is taken up before."""
         return KubernetesBackend(self.context, self.applier, self.topology)
 
@@ -51,53 +51,53 @@ class WorldScope:
         return {node.name: node for node in self.topology.nodes if node.kind == "validator"}
 
     @property
-    def status(self) -> Mapping[str, Any]:
+    def stored_status(self) -> Mapping[str, Any]:
         """The stored status of the World, which may be lost."""
         return self.snapshot.raw_world.get("status") or {}
 
     @property
-    def stored_height(self) -> int:
+    def status_height(self) -> int:
         """The height that this status has."""
-        return int((self.status.get("head") or {}).get("height") or 0)
+        return int((self.stored_status.get("head") or {}).get("height") or 0)
 
     @property
-    def has_begun(self) -> bool:
+    def was_initialized(self) -> bool:
         """True when the World has had a genesis, also if that is lost."""
-        return has_begun(self.applier, self.snapshot.raw_world)
+        return was_initialized(self.applier, self.snapshot.raw_world)
 
     @property
-    def lease(self) -> Object | None:
+    def sequencer_lease(self) -> Object | None:
         """The Lease of whoever writes."""
-        return self.applier.our("Lease", objects.sequencer_lease(self.world.name))
+        return self.applier.get_owned("Lease", objects.sequencer_lease(self.world.name))
 
     # What is noted beside the genesis, and lives as long
 
     @property
-    def genesis(self) -> Object | None:
+    def genesis_config_map(self) -> Object | None:
         """The ConfigMap with the genesis."""
-        return self.applier.our("ConfigMap", objects.genesis_config(self.world.name))
+        return self.applier.get_owned("ConfigMap", objects.genesis_config(self.world.name))
 
     @property
-    def noted_height(self) -> int:
+    def recorded_height(self) -> int:
         """A height that the world is known to have had; 0 before its first block."""
-        noted = annotation(self.genesis, REACHED_HEIGHT) if self.genesis else ""
+        noted = annotation(self.genesis_config_map, REACHED_HEIGHT) if self.genesis_config_map else ""
         return int(noted) if noted.isdecimal() else 0
 
     @property
-    def restored(self) -> RestoreSpec | None:
+    def restored_from(self) -> RestoreSpec | None:
         """The bucket from which the world came back, where that is not its own; what the World says now is ignored."""
-        noted = annotation(self.genesis, RESTORED_FROM) if self.genesis else ""
+        noted = annotation(self.genesis_config_map, RESTORED_FROM) if self.genesis_config_map else ""
         return read(RestoreSpec, json.loads(noted)) if noted else None
 
     @property
-    def renewal(self) -> Renewal:
+    def rekey(self) -> Renewal:
         """The directory of new validators, for the nodes of a world whose old ones have lost their keys."""
-        found = files.read_rekey(self.applier.our("ConfigMap", objects.rekey_config(self.world.name)))
+        found = files.read_rekey(self.applier.get_owned("ConfigMap", objects.rekey_config(self.world.name)))
         return Renewal.of(found[0], cast("Directory", found[1].document)) if found else Renewal()
 
 
-def has_begun(applier: Applier, raw_world: Mapping[str, Any]) -> bool:
+def was_initialized(applier: Applier, raw_world: Mapping[str, Any]) -> bool:
     """True when a World has had a genesis, also if that is lost: its volumes are made after it."""
     known = (raw_world.get("status") or {}).get("genesisHash")
-    stored = objects.genesis_config(str(raw_world["metadata"]["name"])) in applier.ours("ConfigMap")
-    return bool(known or stored or applier.ours("PersistentVolumeClaim"))
+    stored = objects.genesis_config(str(raw_world["metadata"]["name"])) in applier.owned("ConfigMap")
+    return bool(known or stored or applier.owned("PersistentVolumeClaim"))

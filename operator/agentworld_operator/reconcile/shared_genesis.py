@@ -20,9 +20,9 @@ from agentworld_operator.resources.objects import TEMPLATE_HASH, annotation, nam
 log = logging.getLogger(__name__)
 
 
-def check_pinned_genesis(here: WorldScope, genesis: Genesis) -> None:
+def check_pinned_genesis(scope: WorldScope, genesis: Genesis) -> None:
     """Raises unless a party has pinned this genesis; a World that is no party has none of a shared world."""
-    spec = here.world.spec
+    spec = scope.world.spec
     if spec.join is None:
         if is_shared(genesis.directory):
             raise InvalidField("is missing, and the genesis is that of a shared world", field="spec.join")
@@ -32,17 +32,17 @@ def check_pinned_genesis(here: WorldScope, genesis: Genesis) -> None:
         check_shared(genesis, world_id=spec.world_id, pinned=spec.join.genesis_hash)
 
 
-async def obtain_shared_genesis(here: WorldScope) -> Genesis | str:
+async def obtain_shared_genesis(scope: WorldScope) -> Genesis | str:
     """Makes what a party needs before it begins; returns its genesis, or what a person does so that it comes."""
-    world, applier, join = here.world, here.applier, here.world.spec.join
+    world, applier, join = scope.world, scope.applier, scope.world.spec.join
     assert join is not None
     # A load balancer may have to give the addresses for the card, and people need a place for the genesis.
-    for service in services.validator_services(here.topology):
+    for service in services.validator_services(scope.topology):
         await applier.ensure(service)
-    await here.home.save_unsigned(here.home.unsigned())
+    await scope.backend.save_unsigned(scope.backend.unsigned())
     place = f"{world.name} -n {world.metadata.namespace}"
     hand_in = f"hand its file in: kubectl agentworld sign {place} --filename {GENESIS_FILE}"
-    if lacking := services.services_without_address(here.topology):
+    if lacking := services.services_without_address(scope.topology):
         says = f"the card waits until a load balancer gives an address to Service {', '.join(lacking)}"
         found: Genesis | str = f"{says}; where there is none, set spec.join.addresses and spec.join.service.type"
     elif not join.genesis_hash:
@@ -50,61 +50,61 @@ async def obtain_shared_genesis(here: WorldScope) -> Genesis | str:
         found = f"{says} # then set spec.join.genesisHash and spec.join.peers, as `agentworld invite` prints them"
     else:
         found = (
-            _read_submitted_genesis(here)
+            _read_submitted_genesis(scope)
             or f"name a node of the world in spec.join.peers to get the genesis from, or {hand_in}"
         )
         if isinstance(found, str) and join.peers and not world.spec.hibernated:
-            return await _fetch_from_peers(here)
-    await delete_genesis_pod(here)
+            return await _fetch_from_peers(scope)
+    await delete_genesis_pod(scope)
     return found
 
 
-def _read_submitted_genesis(here: WorldScope) -> Genesis | str:
+def _read_submitted_genesis(scope: WorldScope) -> Genesis | str:
     """Returns the genesis that lies where documents wait, or why it does not count; empty where there is none."""
-    data = here.home.unsigned().get(GENESIS_FILE)
+    data = scope.backend.unsigned().get(GENESIS_FILE)
     if data is None:
         return ""
     try:
         document = read_draft(data, file=GENESIS_FILE).document
         if not isinstance(document, Genesis):
             raise InvalidField("is no genesis")
-        check_pinned_genesis(here, document)
+        check_pinned_genesis(scope, document)
     except AgentWorldError as error:
-        says = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(here.world.name)} does not count: {error}"
+        says = f"{GENESIS_FILE} in ConfigMap {objects.unsigned_config(scope.world.name)} does not count: {error}"
         return f"{says}. Hand in the one that all have signed, or name a node of the world in spec.join.peers"
     return document
 
 
-async def _fetch_from_peers(here: WorldScope) -> Genesis | str:
+async def _fetch_from_peers(scope: WorldScope) -> Genesis | str:
     """Returns the genesis that an observer has fetched: the operator itself does not speak to peers."""
-    applier, settings = here.applier, here.context.settings
-    desired = genesis_pod(here.topology, settings.image)
+    applier, settings = scope.applier, scope.context.settings
+    desired = genesis_pod(scope.topology, settings.image)
     name = name_of(desired)
-    for policy in services.genesis_policies(here.topology, settings.own_namespace):
+    for policy in services.genesis_policies(scope.topology, settings.own_namespace):
         await applier.ensure(policy)
     live = await applier.create(desired)
     pod = read_pod_state(name, live, template="spec.gateway.template of the World")
     says = f"pod {name} fetches the genesis from spec.join.peers"
     if live is not None and (pod.finished or annotation(live, TEMPLATE_HASH) != annotation(desired, TEMPLATE_HASH)):
-        await applier.remove(live)
+        await applier.delete(live)
     elif pod.reason:
         return f"{says}, and has not got it: {pod.message}"
     elif pod.address:
         try:
-            found = await here.context.nodes(pod.address).genesis()
+            found = await scope.context.nodes(pod.address).genesis()
         except AgentWorldError as error:
             log.debug("pod %s has no genesis yet: %s", name, error)
             return says
         try:
-            check_pinned_genesis(here, found)
+            check_pinned_genesis(scope, found)
         except AgentWorldError as error:
             return f"the genesis of spec.join.peers does not count: {error}"
         return found
     return says
 
 
-async def delete_genesis_pod(here: WorldScope) -> None:
+async def delete_genesis_pod(scope: WorldScope) -> None:
     """Takes away what has fetched the genesis."""
     for kind in ("Pod", "NetworkPolicy"):
-        if live := here.applier.our(kind, objects.genesis_pod(here.world.name)):
-            await here.applier.remove(live)
+        if live := scope.applier.get_owned(kind, objects.genesis_pod(scope.world.name)):
+            await scope.applier.delete(live)

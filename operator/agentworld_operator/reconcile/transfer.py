@@ -49,15 +49,15 @@ class _Refused(Exception):
     """The lease stays where it is; the message says why."""
 
 
-async def reconcile_transfer(here: WorldScope, facts: WorldFacts) -> TransferResult:
+async def reconcile_transfer(scope: WorldScope, facts: WorldFacts) -> TransferResult:
     """Carries out the transfer that the World asks for."""
-    raw_world = here.snapshot.raw_world
+    raw_world = scope.snapshot.raw_world
     asked = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
     if asked is None:
         return TransferResult()
     wanted = str(asked).strip()
     try:
-        transfer = await _request_transfer(here, facts, wanted)
+        transfer = await _request_transfer(scope, facts, wanted)
     except _Refused as why:
         reason, kind = reasons.TRANSFER_REFUSED, WARNING
         says = f"the writer lease does not go to {wanted or 'anybody'}: {why}. The annotation is removed"
@@ -65,34 +65,34 @@ async def reconcile_transfer(here: WorldScope, facts: WorldFacts) -> TransferRes
         if transfer.waits:
             return transfer
         reason, says, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
-    log.info("transfer of the writer of %s to %s: %s", here.world.name, wanted, says)
-    await post_world_event(here, reason, says, kind=kind)
-    await here.applier.remove_annotation(raw_world, TRANSFER_TO)
+    log.info("transfer of the writer of %s to %s: %s", scope.world.name, wanted, says)
+    await post_world_event(scope, reason, says, kind=kind)
+    await scope.applier.remove_annotation(raw_world, TRANSFER_TO)
     return TransferResult()
 
 
-async def _request_transfer(here: WorldScope, facts: WorldFacts, wanted: str) -> TransferResult:
+async def _request_transfer(scope: WorldScope, facts: WorldFacts, wanted: str) -> TransferResult:
     """Signs the transfer and has the holder carry it out, or else one other node, which may know better who writes."""
-    if here.topology.party:
+    if scope.topology.party:
         raise _Refused("a shared world has no writer, its members propose in turn")
-    target, directory = _resolve_target(here, wanted), facts.directory
+    target, directory = _resolve_target(scope, wanted), facts.directory
     if directory is None:
         return TransferResult(waits=f"the writer lease is to go to {target}: no node answers")
     if find_member(directory, target) is None:
         raise _Refused(f"{target} is not among the validators that vote")
-    holder, term = holder_of(here.lease)
+    holder, term = holder_of(scope.sequencer_lease)
     if holder == target:
         return TransferResult(done=f"{target} writes, in term {term}")
     if find_member(directory, holder) is None:
         says = f"the Lease names {holder}, which is no validator" if holder else "no validator holds the Lease"
         return TransferResult(waits=f"the writer lease is to go to {target}: {says}")
-    expires = here.context.now_ms() + TRANSFER_VALIDITY_MS
+    expires = scope.context.now_ms() + TRANSFER_VALIDITY_MS
     unsigned = WriterTransfer(
         world_id=directory.world_id, target_id=target, term=term, expires_at_ms=expires, signatures=()
     )
     try:
         revoked = facts.membership.statements
-        signed = sign_for_governance(here.home, here.topology, unsigned, directory.governance, revoked=revoked)
+        signed = sign_for_governance(scope.backend, scope.topology, unsigned, directory.governance, revoked=revoked)
         check_threshold(signed, directory)
     except AgentWorldError as error:
         people = "or have people who keep such keys elsewhere run `agentworld writer transfer`"
@@ -100,7 +100,7 @@ async def _request_transfer(here: WorldScope, facts: WorldFacts, wanted: str) ->
     waits = f"the writer lease is to go from {holder} to {target}"
     for name in sorted(facts.statuses, key=lambda name: (facts.statuses[name].node_id != holder, name))[:2]:
         try:
-            await here.home.client(name, request_timeout=REQUEST_TIMEOUT_SECONDS).transfer_writer(signed)
+            await scope.backend.client(name, request_timeout=REQUEST_TIMEOUT_SECONDS).transfer_writer(signed)
         except GatewayUnreachable as error:
             log.info("transfer of the writer of %s to %s: %s", directory.world_id, target, error)
         except GatewayError as error:
@@ -112,9 +112,9 @@ async def _request_transfer(here: WorldScope, facts: WorldFacts, wanted: str) ->
     return TransferResult(waits=f"{waits}: no node that could do it answers", asked=True)
 
 
-def _resolve_target(here: WorldScope, wanted: str) -> str:
+def _resolve_target(scope: WorldScope, wanted: str) -> str:
     """Returns the id of the validator that is named, by its resource or by its id."""
-    by_name = {name: node.node_id for name, node in here.validators.items()}
+    by_name = {name: node.node_id for name, node in scope.validators.items()}
     if wanted in by_name:
         return by_name[wanted]
     if wanted in by_name.values():

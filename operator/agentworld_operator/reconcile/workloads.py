@@ -48,79 +48,79 @@ START_GRACE_MS = 60_000
 """How long a pod is left to start without a sign of trouble, although it would be made another way by now."""
 
 
-async def ensure_implied_resources(here: WorldScope) -> list[str]:
+async def ensure_implied_resources(scope: WorldScope) -> list[str]:
     """Makes the Validators and MembershipKeys that follow from the World.
 
     A MembershipKey that is made again continues at the generation of its keys: a person counts on from there.
     Returns what people have set on such Validators about which the World's template decides.
     """
     overruled: list[str] = []
-    for resource in here.topology.implied:
-        newest = here.home.held[resource.name].newest if isinstance(resource, MembershipKey) else None
+    for resource in scope.topology.implied:
+        newest = scope.backend.stored_keys[resource.name].newest if isinstance(resource, MembershipKey) else None
         if isinstance(resource, MembershipKey) and newest is not None:
-            spec = dataclasses.replace(resource.spec, generation=newest.asked)
+            spec = dataclasses.replace(resource.spec, generation=newest.spec_generation)
             resource = dataclasses.replace(resource, spec=spec)  # noqa: PLW2901
-        stored = await here.applier.ensure(implied_manifest(here.world.metadata, resource))
+        stored = await scope.applier.ensure(implied_manifest(scope.world.metadata, resource))
         # What we have only just changed is compared in the next pass.
-        if stored is not None and stored is here.snapshot.raw_validators.get(resource.name):
-            given = next(item for item in here.snapshot.validators if item.name == resource.name)
+        if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
+            given = next(item for item in scope.snapshot.validators if item.name == resource.name)
             overruled += [f"Validator {given.name} {path}" for path in set_fields(given.spec, resource.spec)]
     return overruled
 
 
-async def ensure_workloads(here: WorldScope, facts: WorldFacts, sinks: Sinks) -> WorldFacts:
+async def ensure_workloads(scope: WorldScope, facts: WorldFacts, sinks: Sinks) -> WorldFacts:
     """Makes all objects as they should be, and takes away those of nodes that left.
 
     Returns the facts with what has yet to follow a change.
     """
     # A lower height is noted once the status says it too: nodes then make blocks, and whoever took over from an
     # operator that was killed in between would think that those are lost again.
-    if facts.reached >= min(here.noted_height, here.stored_height):
-        await _record_reached_height(here, facts)
-    await _ensure_shared_objects(here, facts, sinks)
-    facts = await _ensure_nodes(here, facts)
+    if facts.reached >= min(scope.recorded_height, scope.status_height):
+        await _record_reached_height(scope, facts)
+    await _ensure_shared_objects(scope, facts, sinks)
+    facts = await _ensure_nodes(scope, facts)
     directory = facts.membership.in_force
-    departed = await delete_departed_validators(here, directory) if directory is not None else []
-    await clear_force_annotations(here, facts, departed)
-    await delete_unused_resources(here, directory)
+    departed = await delete_departed_validators(scope, directory) if directory is not None else []
+    await clear_force_annotations(scope, facts, departed)
+    await delete_unused_resources(scope, directory)
     return facts
 
 
-async def _record_reached_height(here: WorldScope, facts: WorldFacts) -> None:
+async def _record_reached_height(scope: WorldScope, facts: WorldFacts) -> None:
     """Notes on the genesis which height the world has had; whoever takes up the genesis learns it too.
 
     That matters to validators that start, so it is not written for each block, nor for each try to make a pod.
     """
-    pods, known = here.applier.ours("Pod"), here.context.starting
-    able = [node for name, node in here.validators.items() if name in here.home.peer_ids and name not in pods]
+    pods, known = scope.applier.owned("Pod"), scope.context.awaiting_pod
+    able = [node for name, node in scope.validators.items() if name in scope.backend.peer_ids and name not in pods]
     missing = {node.name for node in able if _should_run(facts, node)}
     starts = not missing <= known
     known.clear()
     known.update(missing)
-    height, noted = facts.reached, here.noted_height
-    if here.genesis and height and (not noted or height < noted or (starts and height > noted)):
-        await here.applier.annotate(here.genesis, {REACHED_HEIGHT: str(height)})
+    height, noted = facts.reached, scope.recorded_height
+    if scope.genesis_config_map and height and (not noted or height < noted or (starts and height > noted)):
+        await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
 
 
-async def _ensure_shared_objects(here: WorldScope, facts: WorldFacts, sinks: Sinks) -> None:
+async def _ensure_shared_objects(scope: WorldScope, facts: WorldFacts, sinks: Sinks) -> None:
     """Makes what all nodes share: configuration, Services, access, Leases, policies."""
-    applier, topology, settings, membership = here.applier, here.topology, here.context.settings, facts.membership
+    applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, facts.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
-    before = (applier.our("ConfigMap", objects.node_config(here.world.name)) or {}).get("data") or {}
+    before = (applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
     elsewhere = _peers_of_other_parties(facts, before.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
         membership.peer_ids,
         peer_ports,
-        reached=here.noted_height,
-        sealed=build_key_backup(here, genesis_hash=facts.genesis_hash),
-        restored=here.restored,
-        renewal=here.renewal,
+        reached=scope.recorded_height,
+        sealed=build_key_backup(scope, genesis_hash=facts.genesis_hash),
+        restored=scope.restored_from,
+        renewal=scope.rekey,
         elsewhere=elsewhere,
     )
     # Pods whose Validator was deleted run on until they have left, and their containers may start again.
-    leaving = orphaned_pods(here)
+    leaving = orphaned_pods(scope)
     config["data"].update({f"{name}.json": before[f"{name}.json"] for name in leaving if f"{name}.json" in before})
     desired = [
         config,
@@ -137,19 +137,19 @@ async def _ensure_shared_objects(here: WorldScope, facts: WorldFacts, sinks: Sin
             elsewhere=[address for row in elsewhere for address in row["addresses"]],
         ),
     ]
-    former = applier.our("Secret", objects.sinks_secret(here.world.name))
+    former = applier.get_owned("Secret", objects.sinks_secret(scope.world.name))
     if sinks.secret is not None:
         desired.append(sinks.secret)
     elif former is not None:
-        await applier.remove(former)
-    ready = [name for name, pod in applier.ours("Pod").items() if read_pod_state(name, pod).ready]
+        await applier.delete(former)
+    ready = [name for name, pod in applier.owned("Pod").items() if read_pod_state(name, pod).ready]
     budget = services.disruption_budget(topology, membership.in_force, ready, present=facts.present)
     desired += [budget] if budget else []
-    for node in here.validators.values():
+    for node in scope.validators.values():
         desired += services.node_access(topology, node)
     for obj in desired:
         await applier.ensure(obj)
-    await _ensure_leases(here, facts, keep=desired)
+    await _ensure_leases(scope, facts, keep=desired)
 
 
 def _peers_of_other_parties(facts: WorldFacts, before: str) -> list[Object]:
@@ -165,50 +165,51 @@ def _peers_of_other_parties(facts: WorldFacts, before: str) -> list[Object]:
     return rows
 
 
-async def _ensure_leases(here: WorldScope, facts: WorldFacts, *, keep: list[Object]) -> None:
+async def _ensure_leases(scope: WorldScope, facts: WorldFacts, *, keep: list[Object]) -> None:
     """Makes the Leases, and takes away all else that nodes share and need no more.
 
     A writer's Lease that was deleted is made again with the last term that is known, so that terms only grow.
     """
-    applier, leaving = here.applier, orphaned_pods(here)
+    applier, leaving = scope.applier, orphaned_pods(scope)
     terms = [max(status.writer_term, status.head.term) for status in facts.statuses.values()]
-    last_term, had_lease = max([*terms, facts.last_writer[1]]), here.lease is not None
-    leases = services.leases(here.topology, last_term=last_term)
+    last_term, had_lease = max([*terms, facts.last_writer[1]]), scope.sequencer_lease is not None
+    leases = services.leases(scope.topology, last_term=last_term)
     for obj in leases:
         await applier.create(obj)
     wanted = [(obj["kind"], name_of(obj)) for obj in (*keep, *leases)]
-    kept = [*leaving, *(objects.redelivery_lease(here.world.name, name) for name in leaving)]
+    kept = [*leaving, *(objects.redelivery_lease(scope.world.name, name) for name in leaving)]
     kept += [objects.validator_service(name) for name in leaving]
     for kind in _PRUNED_KINDS:
-        await applier.remove_others(kind, [*kept, *(name for other, name in wanted if other == kind)])
-    if last_term > 0 and not had_lease and here.lease is not None:
-        says = f"Lease {name_of(here.lease)} was deleted and is made again; a validator takes it in a term above"
-        await post_world_event(here, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
+        await applier.prune(kind, [*kept, *(name for other, name in wanted if other == kind)])
+    if last_term > 0 and not had_lease and scope.sequencer_lease is not None:
+        name = name_of(scope.sequencer_lease)
+        says = f"Lease {name} was deleted and is made again; a validator takes it in a term above"
+        await post_world_event(scope, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
 
 
-async def _ensure_nodes(here: WorldScope, facts: WorldFacts) -> WorldFacts:
+async def _ensure_nodes(scope: WorldScope, facts: WorldFacts) -> WorldFacts:
     """Makes volumes and pods of the validators that should run, and the followers; adds what waits to the facts."""
-    config = (here.applier.live("ConfigMap", objects.node_config(here.world.name)) or {}).get("data") or {}
+    config = (scope.applier.get("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
     # The version of the Secret, not its content: whoever sees a pod could try to guess that.
-    sinks = (here.applier.live("Secret", objects.sinks_secret(here.world.name)) or {}).get("metadata") or {}
+    sinks = (scope.applier.get("Secret", objects.sinks_secret(scope.world.name)) or {}).get("metadata") or {}
     shared = digest_of([config.get(PEERS_FILE), config.get(SETTINGS_FILE), sinks.get("resourceVersion")])
     outdated, volumes = [], {}
-    for name, node in here.validators.items():
+    for name, node in scope.validators.items():
         if _should_run(facts, node):
             others = [status for other, status in facts.statuses.items() if other != name]
             others_have_all = facts.have_all(others)
-            volumes[name] = await ensure_volume(here, node, facts.statuses.get(name), others_have_all=others_have_all)
-            if await _ensure_pod(here, node, claim=volumes[name].claim, shared=shared):
+            volumes[name] = await ensure_volume(scope, node, facts.statuses.get(name), others_have_all=others_have_all)
+            if await _ensure_pod(scope, node, claim=volumes[name].claim, shared=shared):
                 outdated.append(name)
-        elif pod := here.applier.our("Pod", name):
-            await here.applier.remove(pod)
-    changes = await _ensure_followers(here, digest_of(config))
+        elif pod := scope.applier.get_owned("Pod", name):
+            await scope.applier.delete(pod)
+    changes = await _ensure_followers(scope, digest_of(config))
     for name, volume in volumes.items():
         if volume.given_up:
             says = f"{name} leaves its volume {volume.given_up}, which it cannot reach, and begins with an empty one"
-            await post_world_event(here, reasons.VOLUME_GIVEN_UP, f"{says}: the others have all blocks", kind=WARNING)
+            await post_world_event(scope, reasons.VOLUME_GIVEN_UP, f"{says}: the others have all blocks", kind=WARNING)
     # Who has another identity by now has to start again with it.
-    identities = here.home.peer_ids
+    identities = scope.backend.peer_ids
     reported = {name: status.peer_id for name, status in facts.statuses.items() if name in identities}
     outdated += [name for name, peer_id in reported.items() if peer_id not in ("", identities[name])]
     return dataclasses.replace(
@@ -219,31 +220,31 @@ async def _ensure_nodes(here: WorldScope, facts: WorldFacts) -> WorldFacts:
     )
 
 
-async def _ensure_pod(here: WorldScope, node: NodePlan, *, claim: str, shared: str) -> bool:
+async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared: str) -> bool:
     """Makes the pod of a validator unless it has one; returns whether that was made before a change.
 
     A pod that runs is replaced by the roll alone. One that does not run has nothing to lose. ``shared`` stands for the
     files that all nodes mount.
     """
-    applier, topology, image = here.applier, here.topology, here.context.settings.image
-    folder = key_dir_revision(applier.live("Secret", objects.key_dir_secret(node.name)))
+    applier, topology, image = scope.applier, scope.topology, scope.context.settings.image
+    folder = key_dir_revision(applier.get("Secret", objects.key_dir_secret(node.name)))
     revision = {MOUNTS_REVISION: f"{folder}.{shared}"}
-    pod = applier.our("Pod", node.name)
+    pod = applier.get_owned("Pod", node.name)
     if pod is None:
-        if node.name not in here.home.peer_ids or not claim or applier.foreign:
+        if node.name not in scope.backend.peer_ids or not claim or applier.foreign:
             return False
         if not folder:
             # Its key is lost. It starts without one, so that it can say which keys nodes trust.
-            await applier.create(files.key_dir_secret(here.world.metadata, node.name, {}, ""))
+            await applier.create(files.key_dir_secret(scope.world.metadata, node.name, {}, ""))
         desired = validator_pod(topology, node, image, claim=claim)
         desired["metadata"]["annotations"] |= revision
         await applier.create(desired)
         return False
     is_outdated = annotation(pod, TEMPLATE_HASH) != template_hash(topology, node, image)
     # Its claim may have been given up, and the new one have another name.
-    has_volume = applier.live("PersistentVolumeClaim", claim_of(pod)) is not None
-    if _is_dead_end(pod, outdated=is_outdated or not has_volume, now_ms=here.now_ms):
-        await applier.remove(pod)
+    has_volume = applier.get("PersistentVolumeClaim", claim_of(pod)) is not None
+    if _is_dead_end(pod, outdated=is_outdated or not has_volume, now_ms=scope.now_ms):
+        await applier.delete(pod)
         return False
     # By this annotation it may leave at any price, also once its Validator is gone.
     force = topology.validator(node.name).metadata.annotations.get(FORCE_REMOVE)
@@ -252,17 +253,17 @@ async def _ensure_pod(here: WorldScope, node: NodePlan, *, claim: str, shared: s
     return is_outdated
 
 
-async def _ensure_followers(here: WorldScope, config: str) -> dict[str, str]:
+async def _ensure_followers(scope: WorldScope, config: str) -> dict[str, str]:
     """Makes the gateways and observers; returns what their Deployments do about a change, by name."""
-    kinds, changes = services.follower_kinds(here.topology), {}
-    if any(name in here.home.peer_ids for name in here.validators) and not here.applier.foreign:
+    kinds, changes = services.follower_kinds(scope.topology), {}
+    if any(name in scope.backend.peer_ids for name in scope.validators) and not scope.applier.foreign:
         for kind in kinds:
-            desired, change = next_deployment(here, kind)
+            desired, change = next_deployment(scope, kind)
             changes[name_of(desired)] = change
-            await here.applier.ensure(desired)
-    await here.applier.remove_others("Deployment", [objects.follower_name(here.world.name, kind) for kind in kinds])
-    for pod in (pod for kind in kinds for pod in here.applier.pods_of(kind)):
-        await here.applier.annotate(pod, {MOUNTS_REVISION: config})
+            await scope.applier.ensure(desired)
+    await scope.applier.prune("Deployment", [objects.follower_name(scope.world.name, kind) for kind in kinds])
+    for pod in (pod for kind in kinds for pod in scope.applier.pods_of(kind)):
+        await scope.applier.annotate(pod, {MOUNTS_REVISION: config})
     return changes
 
 

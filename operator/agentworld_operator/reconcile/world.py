@@ -52,7 +52,7 @@ from agentworld_operator.reconcile.redelivery import redeliver
 from agentworld_operator.reconcile.report import degraded_reason_of, report_invalid, write_statuses
 from agentworld_operator.reconcile.restore import restore_world
 from agentworld_operator.reconcile.rollout import advance_rollout
-from agentworld_operator.reconcile.scope import WorldScope, has_begun
+from agentworld_operator.reconcile.scope import WorldScope, was_initialized
 from agentworld_operator.reconcile.transfer import TransferResult, reconcile_transfer
 from agentworld_operator.reconcile.volumes import selected_node_of
 from agentworld_operator.reconcile.workloads import ensure_implied_resources, ensure_workloads
@@ -121,175 +121,175 @@ async def reconcile_world(context: Context, namespace: str, name: str) -> Outcom
         return Outcome(exists=False)
     snapshot = await read.read_world(context.kube, raw)
     context.forget_deleted(snapshot)
-    applier = Applier(context.kube, metadata_of(raw), snapshot.children, context.settled)
+    applier = Applier(context.kube, metadata_of(raw), snapshot.children, context.applied_versions)
     # Also of a World that is paused or invalid: a person may delete it in the next moment.
     # Others may count on the keys of a party as soon as it shows its card.
     spec = raw.get("spec") or {}
-    retain = (has_begun(applier, raw) or "join" in spec) and spec.get("deletionPolicy") != "Delete"
+    retain = (was_initialized(applier, raw) or "join" in spec) and spec.get("deletionPolicy") != "Delete"
     await applier.set_owners(retain=retain)
     if snapshot.world is None or snapshot.invalid:
         await report_invalid(context, snapshot)
         return Outcome(trouble=reasons.INVALID_SPEC)
-    topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.ours("Service"))
-    here = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
+    topology = with_addresses(plan_world(snapshot.world, snapshot.validators, snapshot.keys), applier.owned("Service"))
+    scope = WorldScope(context=context, snapshot=snapshot, applier=applier, topology=topology, now_ms=context.now_ms())
     # What a former World has left for this one, or a bucket has.
-    succession = await adopt_orphaned_objects(here)
+    succession = await adopt_orphaned_objects(scope)
     if succession == AdoptionResult():
-        succession = await restore_world(here)
-        here.now_ms = context.now_ms()  # a bucket takes its time
+        succession = await restore_world(scope)
+        scope.now_ms = context.now_ms()  # a bucket takes its time
     if succession.adopted:
-        await post_world_event(here, reasons.FORMER_WORLD_ADOPTED, succession.adopted)
-    return await _take_steps(here, succession)
+        await post_world_event(scope, reasons.FORMER_WORLD_ADOPTED, succession.adopted)
+    return await _take_steps(scope, succession)
 
 
-async def _take_steps(here: WorldScope, succession: AdoptionResult) -> Outcome:
+async def _take_steps(scope: WorldScope, succession: AdoptionResult) -> Outcome:
     """Takes the steps of a pass over a world with valid manifests, each of which returns what it has found."""
-    context, world = here.context, here.world
-    acting = not (world.spec.paused or here.topology.problems or succession.obstacle)
+    context, world = scope.context, scope.world
+    acting = not (world.spec.paused or scope.topology.problems or succession.blocker)
     # 1. Keys and identities come first: everything else names them.
-    overruled = await ensure_implied_resources(here) if acting else []
-    wrong_keys = await _make_first_keys(here, acting=acting)
-    named = await read.read_referenced(context.kube, referenced_objects(world, here.restored))
-    sinks = plan_sinks(world, named, here.restored)
+    overruled = await ensure_implied_resources(scope) if acting else []
+    wrong_keys = await _make_first_keys(scope, acting=acting)
+    named = await read.read_referenced(context.kube, referenced_objects(world, scope.restored_from))
+    sinks = plan_sinks(world, named, scope.restored_from)
     # 2. The genesis, and the nodes that run with it. A validator leaves the list of members before its pod goes.
-    founding = await ensure_genesis(here, acting=acting)
+    founding = await ensure_genesis(scope, acting=acting)
     facts = dataclasses.replace(
-        await _govern(here, founding, acting=acting),
-        topology=dataclasses.replace(here.topology, overruled=tuple(overruled)),
+        await _govern(scope, founding, acting=acting),
+        topology=dataclasses.replace(scope.topology, overruled=tuple(overruled)),
         lost_keys={**wrong_keys, **founding.lost},
         missing_secrets=sinks.missing,
-        obstacle=succession.obstacle,
+        blocker=succession.blocker,
         ignored=succession.ignored,
-        card=_card(here),
+        card=_card(scope),
         next_step=founding.next_step,
     )
     # 3. The objects of the cluster, and what people have asked nodes for.
     transfer = TransferResult()
     if acting and facts.genesis is not None:
-        facts = dataclasses.replace(facts, lost_keys={**facts.lost_keys, **await _renew_identities(here, facts)})
-        facts = await ensure_workloads(here, facts, sinks)
-        transfer = await reconcile_transfer(here, facts)
-        facts = dataclasses.replace(facts, statuses=await redeliver(here, facts.statuses), transfer=transfer.waits)
+        facts = dataclasses.replace(facts, lost_keys={**facts.lost_keys, **await _renew_identities(scope, facts)})
+        facts = await ensure_workloads(scope, facts, sinks)
+        transfer = await reconcile_transfer(scope, facts)
+        facts = dataclasses.replace(facts, statuses=await redeliver(scope, facts.statuses), transfer=transfer.waits)
     # 4. Statuses tell what all steps have found, and the roll goes by that.
-    facts = with_ways_out(_with_objects(here, facts))
+    facts = with_ways_out(_with_objects(scope, facts))
     if facts.genesis is not None:
-        evidence = await read.collect_evidence(here, facts.genesis, facts.statuses)
+        evidence = await read.collect_evidence(scope, facts.genesis, facts.statuses)
         double_votes = [(offender_of(item), item.first.key_id) for item in evidence.values()]
         facts = dataclasses.replace(facts, evidence=evidence, double_votes=double_votes)
         if world.spec.hibernated and not any(pod.exists for pod in facts.pods.values()):
             facts = dataclasses.replace(facts, saved=await read_bucket_height(context.kube, world, facts.genesis_hash))
         if acting:
-            facts = await advance_rollout(here, facts)
+            facts = await advance_rollout(scope, facts)
             if facts.roll is not None and facts.roll.replace:
                 says = f"{facts.roll.replace} starts again as the World says now"
-                await post_world_event(here, reasons.VALIDATOR_REPLACED, says)
-    status = await write_statuses(here, facts)
-    here.due_ms += [milliseconds_of(wait["deadline"]) for wait in status.get("waits") or []]
-    if acting and facts.reached < here.noted_height:
-        here.due_ms.append(here.now_ms + 1)  # to note it, now that the status says so
+                await post_world_event(scope, reasons.VALIDATOR_REPLACED, says)
+    status = await write_statuses(scope, facts)
+    scope.due_ms += [milliseconds_of(wait["deadline"]) for wait in status.get("waits") or []]
+    if acting and facts.reached < scope.recorded_height:
+        scope.due_ms.append(scope.now_ms + 1)  # to note it, now that the status says so
     return Outcome(
-        requeue_seconds=SOON_SECONDS if transfer.asked else _again(here, facts),
+        requeue_seconds=SOON_SECONDS if transfer.asked else _again(scope, facts),
         trouble=degraded_reason_of(status),
         unconfirmed=sum("pendingNodes" in row for row in status.get("revocations") or []),
         outdated=len(facts.outdated),
-        pods=tuple(here.home.pods.values()),
+        pods=tuple(scope.backend.pods.values()),
         fingerprint=read.fingerprint(facts.statuses),
         startups=facts.startups,
         named=named,
-        is_party=bool(here.topology.party),
+        is_party=bool(scope.topology.party),
     )
 
 
-def _card(here: WorldScope) -> str:
+def _card(scope: WorldScope) -> str:
     """Returns the card of a party, empty while a key, an identity or an address is to come."""
-    if not here.topology.party or services_without_address(here.topology):
+    if not scope.topology.party or services_without_address(scope.topology):
         return ""
-    card = build_card(here.home, here.topology, here.home.identities)
+    card = build_card(scope.backend, scope.topology, scope.backend.identities)
     return "" if card is None else card.text()
 
 
-async def _make_first_keys(here: WorldScope, *, acting: bool) -> dict[str, InvalidField]:
+async def _make_first_keys(scope: WorldScope, *, acting: bool) -> dict[str, InvalidField]:
     """Makes a first key and an identity for everybody, unless we may not act.
 
     In a world that has begun, what nodes know decides about both (``reconcile_membership``, ``_renew_identities``).
     Returns what is wrong with keys and identities, by resource.
     """
-    home, is_new = here.home, not here.has_begun
-    wrong = {f"MembershipKey {name}": keys.problems[0] for name, keys in home.held.items() if keys.problems}
-    for key in [key for key in here.topology.keys if acting and is_new and not home.held[key.name].keys]:
+    backend, is_new = scope.backend, not scope.was_initialized
+    wrong = {f"MembershipKey {name}": keys.problems[0] for name, keys in backend.stored_keys.items() if keys.problems}
+    for key in [key for key in scope.topology.keys if acting and is_new and not backend.stored_keys[key.name].keys]:
         try:
-            await home.make_key(key, key.spec.generation)
+            await backend.make_key(key, key.spec.generation)
         except InvalidField as error:
             wrong[f"MembershipKey {key.name}"] = error
-    for validator in here.topology.validators:
+    for validator in scope.topology.validators:
         may_make = acting and (is_new or validator.spec.identity.secret_ref is not None)
-        if may_make or objects.identity_secret(validator.name) in here.applier.ours("Secret"):
+        if may_make or objects.identity_secret(validator.name) in scope.applier.owned("Secret"):
             try:
-                await home.ensure_identity(validator)
+                await backend.ensure_identity(validator)
             except InvalidField as error:
                 wrong[f"Validator {validator.name}"] = error
     return wrong
 
 
-async def _govern(here: WorldScope, founding: GenesisResult, *, acting: bool) -> WorldFacts:
+async def _govern(scope: WorldScope, founding: GenesisResult, *, acting: bool) -> WorldFacts:
     """Hears the nodes, finds the directory in force and takes keys, members and revocations one step further."""
-    context, home, genesis = here.context, here.home, founding.genesis
+    context, backend, genesis = scope.context, scope.backend, founding.genesis
     genesis_hash = content_id(encode(genesis)) if genesis else ""
     before = context.membership.get(genesis_hash)
-    answers = await read.poll_statuses(context, home.pods.values())
-    startups = read.startups_of(context, home.pods.values())
-    identities = _identities(here, before)
-    validators = {name: node.node_id for name, node in here.validators.items()}
+    answers = await read.poll_statuses(context, backend.pods.values())
+    startups = read.startups_of(context, backend.pods.values())
+    identities = _identities(scope, before)
+    validators = {name: node.node_id for name, node in scope.validators.items()}
     statuses = read.select_authentic(answers, genesis_hash=genesis_hash, validators=validators, identities=identities)
     # Nodes know who is a member from some height on: the first block may yet bring new validators.
-    noted, renewal, annotations = here.noted_height, here.renewal, here.world.metadata.annotations
+    noted, renewal, annotations = scope.recorded_height, scope.rekey, scope.world.metadata.annotations
     first = max(noted, renewal.height + 1 if renewal.directory else 0)
     seen = Observation(
-        topology=with_forced_removal(here),
+        topology=with_forced_removal(scope),
         genesis=genesis,
         statuses=statuses,
-        peer_ids=home.peer_ids,
-        now_ms=here.now_ms,
+        peer_ids=backend.peer_ids,
+        now_ms=scope.now_ms,
         members_known_at=height_to_have(first, statuses.values(), annotations),
-        kept_key_ids=[key_id_in(secret, "active") for secret in here.applier.ours("Secret").values()],
+        kept_key_ids=[key_id_in(secret, "active") for secret in scope.applier.owned("Secret").values()],
         unknown_key_ids=[
             key_id
-            for key in here.snapshot.raw_keys.values()
+            for key in scope.snapshot.raw_keys.values()
             for key_id in (key.get("status") or {}).get("unknownKeyIds") or ()
         ],
     )
-    membership = await reconcile_membership(home, seen, acting=acting, before=before)
+    membership = await reconcile_membership(backend, seen, acting=acting, before=before)
     if membership.directory is not None:
         context.membership[genesis_hash] = membership
     # The greatest height that the world is known to have had, or the one that a person is content with.
-    known = max(head_height(statuses.values(), membership.directory), noted, here.stored_height if noted else 0)
-    writer = here.status.get("sequencer") or {}
+    known = max(head_height(statuses.values(), membership.directory), noted, scope.status_height if noted else 0)
+    writer = scope.stored_status.get("sequencer") or {}
     return WorldFacts(
-        topology=here.topology,
+        topology=scope.topology,
         genesis=genesis,
         genesis_hash=genesis_hash,
         statuses=statuses,
         startups=startups,
         strangers=tuple(name for name in identities if name in answers and name not in statuses),
-        peer_ids=home.peer_ids,
-        now_ms=here.now_ms,
+        peer_ids=backend.peer_ids,
+        now_ms=scope.now_ms,
         membership=membership,
         reached=height_to_have(known, statuses.values(), annotations),
         unsigned=(*founding.unsigned, *membership.unsigned),
         wrong_modules=founding.modules,
-        held=home.held,
+        stored_keys=backend.stored_keys,
         last_writer=(str(writer.get("holder") or ""), int(writer.get("term") or 0)),
     )
 
 
-def _identities(here: WorldScope, before: MembershipResult | None) -> dict[str, set[str]]:
+def _identities(scope: WorldScope, before: MembershipResult | None) -> dict[str, set[str]]:
     """Returns the peer ids under which each member may speak: that of its Secret, and those that directories name.
 
     Right after our own start no directory is known yet, and nobody is kept from showing it.
     """
     known = [found for found in (before.directory, before.pending) if found is not None] if before else []
-    members = {node.name: [find_member(found, node.node_id) for found in known] for node in here.topology.members}
-    stored = here.home.peer_ids
+    members = {node.name: [find_member(found, node.node_id) for found in known] for node in scope.topology.members}
+    stored = scope.backend.peer_ids
     return {
         name: {member.peer_id for member in found if member is not None} | {stored[name]}
         for name, found in members.items()
@@ -297,22 +297,22 @@ def _identities(here: WorldScope, before: MembershipResult | None) -> dict[str, 
     }
 
 
-async def _renew_identities(here: WorldScope, facts: WorldFacts) -> dict[str, InvalidField]:
+async def _renew_identities(scope: WorldScope, facts: WorldFacts) -> dict[str, InvalidField]:
     """Makes the identities that are missing; returns what is wrong with those that no other can replace.
 
     Members hear only whom the directory names. One with another identity is heard once the others have decided so.
     """
     wrong: dict[str, InvalidField] = {}
-    directory, peer_ids = facts.membership.in_force, here.home.peer_ids
+    directory, peer_ids = facts.membership.in_force, scope.backend.peer_ids
     may_have_changed = directory is None and facts.reached > 0
     if directory is None:
         assert facts.genesis is not None
         directory = facts.genesis.directory
     known = {**peer_ids, **{name: status.peer_id for name, status in facts.statuses.items()}}
-    running = {node.node_id: known.get(node.name) for node in here.topology.nodes}
+    running = {node.node_id: known.get(node.name) for node in scope.topology.nodes}
     heard = [item.member_id for item in directory.members if running.get(item.member_id) == item.peer_id]
     heard += facts.present_elsewhere
-    for name, node in here.validators.items():
+    for name, node in scope.validators.items():
         member, stored = find_member(directory, node.node_id), peer_ids.get(name)
         if stored and (may_have_changed or member is None or member.peer_id == stored):
             continue
@@ -321,19 +321,19 @@ async def _renew_identities(here: WorldScope, facts: WorldFacts) -> dict[str, In
         if member is not None and len(directory.members) > 1 and why_it_stalls(directory, present=others):
             lost = member.peer_id
         try:
-            await here.home.ensure_identity(here.topology.validator(name), lost=lost)
+            await scope.backend.ensure_identity(scope.topology.validator(name), lost=lost)
         except InvalidField as error:
             wrong[f"Validator {name}"] = error
     return wrong
 
 
-def _with_objects(here: WorldScope, facts: WorldFacts) -> WorldFacts:
+def _with_objects(scope: WorldScope, facts: WorldFacts) -> WorldFacts:
     """Returns the facts with what is in the cluster by now, and what was refused there."""
-    applier, world = here.applier, here.world
-    leases, live = applier.ours("Lease"), applier.ours("Pod")
-    made_from = {name: _template(here, name) for name in here.validators}
+    applier, world = scope.applier, scope.world
+    leases, live = applier.owned("Lease"), applier.owned("Pod")
+    made_from = {name: _template(scope, name) for name in scope.validators}
     pods = {
-        name: read_pod_state(name, live.get(name), template=template, place=selected_node_of(here, live.get(name)))
+        name: read_pod_state(name, live.get(name), template=template, place=selected_node_of(scope, live.get(name)))
         for name, template in made_from.items()
     }
     gateways, observers = (
@@ -347,44 +347,44 @@ def _with_objects(here: WorldScope, facts: WorldFacts) -> WorldFacts:
         followers=tuple(name for name, pod in sorted({**gateways, **observers}.items()) if pod.exists),
         serves_clients=any(pod.ready for pod in gateways.values()),
         # The validators of a party hold no Lease, and each compares for itself.
-        comparer=here.topology.members[0].node_id
-        if here.topology.party and here.topology.members
+        comparer=scope.topology.members[0].node_id
+        if scope.topology.party and scope.topology.members
         else holder_of(leases.get(objects.reconcile_lease(world.name)))[0],
         restarting=[
-            pod.name for pod in pods.values() if pod.name in stopping or is_restarting(pod, now_ms=here.now_ms)
+            pod.name for pod in pods.values() if pod.name in stopping or is_restarting(pod, now_ms=scope.now_ms)
         ],
         pods=pods,
         gateways=gateways,
         observers=observers,
         observer_address=peer_address(
-            applier.our("Service", objects.follower_name(world.name, "observer")),
-            [pod.machine for _, pod in sorted(observers.items()) if pod.ready],
+            applier.get_owned("Service", objects.follower_name(world.name, "observer")),
+            [pod.host_ip for _, pod in sorted(observers.items()) if pod.ready],
         ),
-        pending_load_balancers=tuple(pending_load_balancers(here.topology, applier.ours("Service"))),
+        pending_load_balancers=tuple(pending_load_balancers(scope.topology, applier.owned("Service"))),
         foreign=tuple(dict.fromkeys(applier.foreign)),
-        refused=_refused(here),
-        lease=here.lease,
+        refused=_refused(scope),
+        lease=scope.sequencer_lease,
         redelivery_holders={
             node.name: holder_of(leases.get(objects.redelivery_lease(world.name, node.name)))[0]
-            for node in here.topology.nodes
+            for node in scope.topology.nodes
         },
     )
 
 
-def _template(here: WorldScope, validator: str) -> str:
+def _template(scope: WorldScope, validator: str) -> str:
     """Returns where a person changes what the pod of a validator is like."""
-    implied = here.topology.validator(validator).metadata.labels.get(IMPLIED_LABEL) == "true"
+    implied = scope.topology.validator(validator).metadata.labels.get(IMPLIED_LABEL) == "true"
     return "spec.validators.template of the World" if implied else f"spec of Validator {validator}"
 
 
-def _refused(here: WorldScope) -> tuple[str, ...]:
+def _refused(scope: WorldScope) -> tuple[str, ...]:
     """Returns what was refused to us and to the Deployments, with what pods are made from."""
-    made = {f"Pod {node.name}": _template(here, node.name) for node in here.topology.members}
-    says = list(here.applier.refused)
+    made = {f"Pod {node.name}": _template(scope, node.name) for node in scope.topology.members}
+    says = list(scope.applier.refused)
     for kind, template in _FOLLOWER_TEMPLATES.items():
-        name = objects.follower_name(here.world.name, kind)
+        name = objects.follower_name(scope.world.name, kind)
         made[f"Deployment {name}"] = template
-        live = here.applier.live("Deployment", name)
+        live = scope.applier.get("Deployment", name)
         if refusal := replica_failure_of(live):
             has_pods = live is not None and live["status"].get("replicas", 0) > 0
             room = "; a change needs room for one pod more than the World has"
@@ -393,19 +393,19 @@ def _refused(here: WorldScope) -> tuple[str, ...]:
     return tuple(f"{text} (made from {template})" if template else text for text, template in found)
 
 
-def _fetches(here: WorldScope) -> bool:
+def _fetches(scope: WorldScope) -> bool:
     """True while a pod fetches the genesis: nothing tells when it has."""
-    return here.applier.our("Pod", objects.genesis_pod(here.world.name)) is not None
+    return scope.applier.get_owned("Pod", objects.genesis_pod(scope.world.name)) is not None
 
 
-def _again(here: WorldScope, facts: WorldFacts) -> float | None:
+def _again(scope: WorldScope, facts: WorldFacts) -> float | None:
     """Returns when to look again although nothing may tell us to."""
     if facts.membership.moved:
         return SOON_SECONDS
-    lacking = facts.wrong_keys or facts.wrong_modules or facts.unsigned or _fetches(here)
-    if lacking or facts.obstacle or facts.foreign or facts.refused:
+    lacking = facts.wrong_keys or facts.wrong_modules or facts.unsigned or _fetches(scope)
+    if lacking or facts.blocker or facts.foreign or facts.refused:
         return RETRY_SECONDS
-    known = [*facts.membership.due_ms, facts.membership.refused_until_ms, *here.due_ms]
+    known = [*facts.membership.due_ms, facts.membership.refused_until_ms, *scope.due_ms]
     known += [facts.roll.until_ms] if facts.roll and facts.roll.until_ms else []
     # Nothing tells of a pod that does not come back.
     known += [facts.pods[name].since_ms + RESTART_GRACE_MS for name in facts.restarting]

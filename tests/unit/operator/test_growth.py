@@ -26,22 +26,22 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("storage", "volume", "status", "plan"),
     [
-        (VolumeSpec(size="10Gi"), claim("10Gi"), NEARLY_FULL, Growth(hindered=NO_LIMIT)),
+        (VolumeSpec(size="10Gi"), claim("10Gi"), NEARLY_FULL, Growth(blocker=NO_LIMIT)),
         (GROWS, claim("10Gi"), NodeStatus(storage_used_percent=79), Growth()),
         (GROWS, claim("10Gi"), None, Growth()),  # the node does not answer
         (GROWS, claim("10Gi"), NEARLY_FULL, Growth(request="15360Mi")),
         (GROWS, claim("10Gi"), NodeStatus(storage_state="full"), Growth(request="15360Mi")),  # all that old nodes say
         (GROWS, claim("30Gi"), NEARLY_FULL, Growth(request="40Gi")),  # the last step is what is left
-        (GROWS, claim("40Gi"), NEARLY_FULL, Growth(hindered="has reached storage.maxSize, 40Gi: raise it")),
-        (GROWS, claim("50Gi"), NEARLY_FULL, Growth(hindered="has reached storage.maxSize, 40Gi: raise it")),  # by hand
+        (GROWS, claim("40Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),
+        (GROWS, claim("50Gi"), NEARLY_FULL, Growth(blocker="has reached storage.maxSize, 40Gi: raise it")),  # by hand
         (GROWS, claim("20Gi"), NEARLY_FULL, Growth(request="30720Mi")),  # by hand, too
         (GROWS, claim("1Gi", has="10Gi"), NEARLY_FULL, Growth(request="15360Mi")),  # it got more than it requested
-        (GROWS, claim("15Gi", has="10Gi"), NEARLY_FULL, Growth(hindered=NO_RESIZER, may_resolve=True)),
+        (GROWS, claim("15Gi", has="10Gi"), NEARLY_FULL, Growth(blocker=NO_RESIZER, may_resolve=True)),
         (
             GROWS,
             claim("15Gi", has="10Gi", waits="start the pod again"),
             NEARLY_FULL,
-            Growth(hindered="has yet to grow to 15Gi: start the pod again"),
+            Growth(blocker="has yet to grow to 15Gi: start the pod again"),
         ),
         (VolumeSpec(size="100M", max_size="1Ti"), claim("100M"), NEARLY_FULL, Growth(request="1120Mi")),  # 1Gi at least
     ],

@@ -155,13 +155,13 @@ def test_a_pod_that_its_volume_keeps_from_moving_names_the_claim_and_the_machine
     held = pod(conditions=[{**condition, "lastTransitionTime": "2026-01-01T00:00:00Z"}])
     held["spec"] = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "aurora-3-1a2b"}}]}
     facts = read_pod_state("p", held, place="node1")
-    assert (facts.reason, facts.volume) == ("Unschedulable", "aurora-3-1a2b")
+    assert (facts.reason, facts.stranded_claim) == ("Unschedulable", "aurora-3-1a2b")
     assert "`kubectl uncordon node1`), or allow it in its template" in facts.message
     held["status"]["conditions"][0]["message"] = 'persistentvolumeclaim "x" bound to non-existent persistentvolume "v"'
-    assert read_pod_state("p", held).volume == "aurora-3-1a2b"
+    assert read_pod_state("p", held).stranded_claim == "aurora-3-1a2b"
     for others in ("1 Insufficient cpu.", "1 node(s) didn't match Pod's node affinity/selector."):
         held["status"]["conditions"][0]["message"] = f"0/1 nodes are available: {others}"
-        assert read_pod_state("p", held).volume == ""
+        assert read_pod_state("p", held).stranded_claim == ""
 
 
 def test_a_pod_that_asks_for_too_much_has_not_lost_its_machine() -> None:
@@ -177,7 +177,7 @@ def test_a_pod_that_asks_for_too_much_has_not_lost_its_machine() -> None:
 
 def test_a_pod_knows_its_place_and_whether_it_has_answered_before() -> None:
     started = {"spec": {"nodeName": "node2"}, **pod(containerStatuses=[{"name": "node", "started": True}])}
-    assert (read_pod_state("p", started).place, read_pod_state("p", started).started) == ("node2", True)
+    assert (read_pod_state("p", started).kube_node, read_pod_state("p", started).started) == ("node2", True)
     assert not read_pod_state("p", pod(containerStatuses=[{"name": "node", "started": False}])).started
     assert not read_pod_state("p", pod()).started
 
@@ -196,7 +196,7 @@ def test_a_pod_is_settled_once_it_was_ready_since_its_start() -> None:
     def settled(ready: str, changed: int) -> bool:
         condition = {"type": "Ready", "status": ready, "lastTransitionTime": f"2026-01-01T00:00:0{changed}Z"}
         running = {"name": "node", "state": {"running": {"startedAt": "2026-01-01T00:00:05Z"}}}
-        return read_pod_state("p", pod(conditions=[condition], containerStatuses=[running])).settled
+        return read_pod_state("p", pod(conditions=[condition], containerStatuses=[running])).was_ready
 
     assert not settled("False", 3), "it has just been started"
     assert settled("True", 7)
