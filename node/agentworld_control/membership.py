@@ -50,7 +50,7 @@ from agentworld_core.membership.directory import (
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.parties import governance_keys
 from agentworld_core.membership.revocation import check_revocation
-from agentworld_core.membership.rotation import NodeReport, Rotation, Wait
+from agentworld_core.membership.rotation import NodeReport, RefusedChange, Rotation, Wait
 from agentworld_core.messages import Directory, Genesis, KeyEntry, Revocation, RevokedKey
 from agentworld_core.planning.membership import (
     FORCE_REVOKE,
@@ -67,7 +67,7 @@ from agentworld_core.planning.membership import (
     plan_membership,
     plan_revocations,
 )
-from agentworld_core.planning.topology import Topology
+from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import signed_bytes, valid_signatures
 
 log = logging.getLogger(__name__)
@@ -150,6 +150,25 @@ class MembershipResult:
     def in_force(self) -> Directory | None:
         """The directory by which members may be judged, None while nobody knows it."""
         return None if self.behind else self.directory
+
+    @property
+    def refused_change(self) -> RefusedChange | None:
+        """The reason why a requested change of members cannot be made, or None if nothing was refused."""
+        if self.plan is not None and isinstance(self.plan.members, RefusedChange):
+            return self.plan.members
+        return None
+
+    def is_member(self, node: NodePlan) -> bool:
+        """Return whether ``directory`` lists the node. The result is False while no node answers."""
+        return self.directory is not None and find_member(self.directory, node.node_id) is not None
+
+    def can_vote(self, node: NodePlan, status: NodeStatus | None) -> bool:
+        """Return whether a node is a member and reports in ``status`` that it is in sync and has a valid key."""
+        return status is not None and status.in_sync and status.voting and self.is_member(node)
+
+    def present_elsewhere(self, statuses: Iterable[NodeStatus]) -> list[str]:
+        """Return the sorted ids of the members that others run and that our nodes' statuses report as in sync."""
+        return [member_id for member_id in in_step(statuses, self.directory) if member_id in self.elsewhere]
 
 
 async def reconcile_membership(

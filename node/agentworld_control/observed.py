@@ -12,13 +12,12 @@ from agentworld_client.status import (
     MemberRevocations,
     NodeStatus,
     StorageSummary,
-    in_step,
     storage_of,
 )
 from agentworld_control.membership import MembershipResult, Observation
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.membership.directory import find_member, is_quorum
+from agentworld_core.membership.directory import is_quorum
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import RefusedChange
 from agentworld_core.messages import Directory
@@ -58,13 +57,12 @@ class ObservedWorld(Observation):
 
     def can_vote(self, node: NodePlan) -> bool:
         """True when the node is a member, at the head, and has a key that counts."""
-        status = self.statuses.get(node.name)
-        return status is not None and status.in_sync and status.voting and self.is_member(node)
+        return self.membership.can_vote(node, self.statuses.get(node.name))
 
     @property
     def present(self) -> list[str]:
         """The ids of all members that can vote: those of this home, and those of others that its nodes see in step."""
-        others = [name for name in in_step(self.statuses.values(), self.directory) if name in self.membership.elsewhere]
+        others = self.membership.present_elsewhere(self.statuses.values())
         return sorted({*others, *(node.node_id for node in self.validators if self.can_vote(node))})
 
     @property
@@ -155,8 +153,7 @@ class ObservedWorld(Observation):
     @property
     def refusal(self) -> RefusedChange | None:
         """Why members that should leave may not, None when all may."""
-        plan = self.membership.plan
-        return plan.members if plan is not None and isinstance(plan.members, RefusedChange) else None
+        return self.membership.refused_change
 
     @property
     def storage(self) -> StorageSummary:
@@ -171,12 +168,11 @@ class ObservedWorld(Observation):
 
     def is_member(self, node: NodePlan) -> bool:
         """True when the directory in force holds the node."""
-        return self.directory is not None and find_member(self.directory, node.node_id) is not None
+        return self.membership.is_member(node)
 
     def is_suspended(self, node: NodePlan) -> bool:
         """True when a person has asked that the node stands still."""
-        is_asked = node.kind == "validator" and self.topology.validator(node.name).spec.suspend
-        return is_asked or self.topology.world.spec.hibernated
+        return self.topology.is_suspended(node)
 
     @property
     def listeners(self) -> list[str]:

@@ -128,6 +128,11 @@ class Topology:
         """Returns a validator by resource name; raises KeyError when there is none."""
         return {validator.name: validator for validator in self.validators}[name]
 
+    def is_suspended(self, node: NodePlan) -> bool:
+        """Return whether a node is stopped on purpose, by its own ``spec.suspend`` or by ``spec.hibernated``."""
+        is_requested = node.kind == "validator" and self.validator(node.name).spec.suspend
+        return is_requested or self.world.spec.hibernated
+
     def key(self, name: str) -> MembershipKey:
         """Returns a membership key by resource name; raises KeyError when there is none."""
         return {key.name: key for key in self.keys}[name]
