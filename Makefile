@@ -1,4 +1,4 @@
-# The two commands to know: `make demo` and `make test`. `make help` lists the rest.
+# Start with `make demo` and `make test`. `make help` lists all targets.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 MAKEFLAGS += --no-builtin-rules --no-print-directory
@@ -14,20 +14,20 @@ SKIP_PASSED ?=
 PYTEST := $(BIN)/python -m pytest $(if $(SKIP_PASSED),--skip-passed=$(SKIP_PASSED))
 CLUSTER := hack/cluster/cluster
 
-# A demo needs a third of what development needs; where development is set up, it is used.
+# The demos need only a third of the development dependencies. They reuse the development environment if it exists.
 DEMO_VENV := $(if $(wildcard $(VENV)/.installed),$(VENV),.venv-demo)
 DEMO_LOCK := $(if $(wildcard $(VENV)/.installed),dev,node)
 
-# Seeds of the simulators.
+# Number of seeds that the simulators run.
 SEEDS ?= 20
-# Benchmarks to run, for example town,latency. When empty, all except the hour-long memory.
+# Benchmarks to run, for example town,latency. When empty, all except `memory`, which takes an hour.
 BENCH ?=
 # QUICK=1 runs only the tests of `make test`, and benchmarks so small that their figures mean nothing.
 QUICK ?=
-# Inputs for each decoder of the fuzzer, and seconds for all of them; 0 seconds is no limit.
+# Fuzzer limits: the number of inputs per decoder, and the total time (0 for no limit).
 COUNT ?= 100000
 SECONDS ?= 0
-# Minutes and validators of the black box.
+# Duration and number of validators of the black-box test.
 MINUTES ?= 30
 NODES ?= 4
 # Processes for the unit tests and the simulator, for example auto; one when empty.
@@ -38,7 +38,7 @@ ARGS ?=
 LONG ?=
 CHOICE = -m '$(if $(LONG),long,$(if $(QUICK),quick,not long))'
 
-# Without cached bytecode pytest spends half a minute on the assertions of the tests, in each process and every time.
+# Without cached bytecode, every pytest process spends half a minute rewriting the assertions of the tests.
 unexport PYTHONDONTWRITEBYTECODE
 
 ##@ Try it
@@ -72,7 +72,7 @@ test-all: ## Lint, types and all tests except the long ones; needs root and Go, 
 long: SEEDS = 100
 # The fault injection on Kubernetes needs direct access to the nodes, which kind does not give.
 long: export CLUSTER_PROVIDER = local
-long: ## The tests that `make test-all` leaves out: every write killed, many seeds, faults on Kubernetes
+long: ## The tests that `make test-all` leaves out: a crash at every write, many seeds, faults on Kubernetes
 	@$(CLUSTER) check
 	@$(MAKE) setup
 	@hack/stages --early cluster-build \
@@ -93,7 +93,7 @@ lint: setup ## Style, formatting, import contracts, generated files
 	@$(BIN)/python hack/generate-wire-docs --check
 
 .PHONY: format
-format: setup ## Put the code in its canonical form and make generated files again
+format: setup ## Format the code and regenerate the generated files
 	@$(BIN)/ruff check --fix
 	@$(BIN)/ruff format
 	@$(BIN)/python hack/generate-resources
@@ -112,7 +112,7 @@ unit: setup ## Tests without processes, sockets or clusters
 	@$(PYTEST) tests/unit $(CHOICE) $(if $(PROCESSES),--numprocesses $(PROCESSES) --dist worksteal) $(ARGS)
 
 .PHONY: compat
-compat: setup ## Data, programs, commands and resources of the release, with the code of today
+compat: setup ## Check the current code against the data, programs, commands and resources of past releases
 	@$(PYTEST) tests/compat $(ARGS)
 
 .PHONY: fuzz
@@ -134,7 +134,7 @@ simulate-nodes: setup ## Simulated worlds of whole nodes on all cores: SEEDS=100
 	  $(if $(FROM),--from $(FROM)) $(if $(BUG),--bug $(BUG)) $(ARGS)
 
 .PHONY: mutations
-mutations: setup ## Plants every bug in the core and in whole nodes, and says how many simulated seeds find it
+mutations: setup ## Inject each known bug into the core and into whole nodes, and report how many seeds detect it
 	@$(BIN)/python -m tests.simulation --mutations
 	@$(BIN)/python -m tests.simulation.nodes --mutations
 
@@ -143,21 +143,21 @@ integration: setup kubernetes-tools old-sqlite ## Real processes, disks and sock
 	@$(PYTEST) tests/integration $(CHOICE) $(ARGS)
 
 .PHONY: newest-python
-newest-python: setup ## The project installed for the newest Python, and a world there
+newest-python: setup ## Install the project on the newest Python and run a world
 	@$(PYTEST) tests/install $(ARGS)
 
 .PHONY: blackbox
-blackbox: setup ## Real processes under faults, and a judge: MINUTES=30 SEED=1 NODES=4, ARGS='--kinds kill,split'
+blackbox: setup ## Run real processes under faults and check their history: MINUTES=30 SEED=1 NODES=4, ARGS='--kinds kill,split'
 	@$(BIN)/python -m tests.integration.blackbox --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: soak
-soak: setup ## Gateways stay small: 8 processes, 5 % of packets lost, a restart every 20 s, MINUTES=30
+soak: setup ## Check that gateways do not grow: 8 processes, 5 % of packets lost, a restart every 20 s, MINUTES=30
 	@$(BIN)/python -m tests.integration.blackbox --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) \
 	  --gateways 4 --loss 5 --restart-every 20 --patience 60 $(ARGS)
 
 .PHONY: handover
 handover: COUNT = 50
-handover: setup ## How long no block comes when the writer is transferred, stopped (SIGTERM) and killed, COUNT=50 times each
+handover: setup ## Measure the gap between blocks when the sequencer is transferred, stopped (SIGTERM) and killed, COUNT=50 times each
 	@$(BIN)/python -m tests.integration.blackbox --handover $(COUNT) --minutes $(MINUTES) --seed $(or $(SEED),1) --nodes $(NODES) $(ARGS)
 
 .PHONY: chart
@@ -178,7 +178,7 @@ bench: setup ## Measure the table in docs/performance.md; BENCH=town,latency for
 
 ##@ Local cluster
 .PHONY: cluster-build
-cluster-build: ## Build the parts of Kubernetes, once (about 15 minutes, then cached)
+cluster-build: ## Build the Kubernetes components, once (about 15 minutes, then cached)
 	@$(CLUSTER) build
 
 .PHONY: cluster-up
@@ -186,7 +186,7 @@ cluster-up: ## Start a local Kubernetes
 	@$(CLUSTER) up
 
 .PHONY: cluster-down
-cluster-down: ## Stop it and leave nothing behind
+cluster-down: ## Stop the local Kubernetes and clean up after it
 	@$(CLUSTER) down
 
 .PHONY: images
@@ -194,12 +194,12 @@ images: ## Build the images of the node and the operator
 	@$(CLUSTER) image node operator
 
 .PHONY: release
-release: setup cluster-build ## All that can be published, in dist/VERSION: packages, images, chart, checksums
+release: setup cluster-build ## Build all release artifacts in dist/VERSION: packages, images, chart, checksums
 	@hack/release
 
 ##@ Housekeeping
 .PHONY: setup
-setup: ## The development environment, with the system packages it needs; a no-op when up to date
+setup: ## Set up the development environment and its system packages; a no-op when up to date
 	@hack/setup dev $(VENV)
 
 .PHONY: kubernetes-tools
@@ -219,11 +219,11 @@ lock: setup ## Resolve the dependencies again; ARGS=--upgrade for the newest
 	@hack/lock $(ARGS)
 
 .PHONY: clean
-clean: ## Remove environments and caches; worlds and clusters stay
+clean: ## Remove environments and caches, but keep worlds and clusters
 	@rm -rf .venv .venv-demo build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis
 
 .PHONY: help
-help: ## This list
+help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} \
 	  /^##@/ {printf "\n%s\n", substr($$0, 5)} \
 	  /^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
