@@ -1,7 +1,12 @@
-"""Dataclasses as in the standard library, but frozen ones compile each method when it is first called.
+"""A faster drop-in replacement for ``dataclasses.dataclass``. Only frozen classes are treated differently.
 
-The standard library compiles six methods of a frozen class at its import. A node imports three hundred such classes and
-calls few of their methods; a fifth of its start and 3 MiB of its memory would go there.
+Their methods are compiled on first use. The standard library compiles six methods for each class at import time, but a
+node imports about three hundred such classes and calls few of their methods. That would cost a fifth or more of its
+startup time, and 3 MiB.
+
+The ``__init__`` of a slotted class sets each field through its slot descriptor instead of ``object.__setattr__``, which
+takes about half the time. Executing an action creates many small objects, so with the standard library a built-in
+action would take about 6 % more CPU time.
 """
 
 from __future__ import annotations
