@@ -110,7 +110,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> MemoryStore:
         (index, ("AGAIN_SECONDS",)),
         (pruning, ("POLL_SECONDS", "RETRY_SECONDS")),
         (pruned_history, ("OUTAGE_SECONDS",)),
-        (bucket_fallback, ("PATIENCE_SECONDS",)),
+        (bucket_fallback, ("RETRY_DELAY_SECONDS",)),
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.05)
