@@ -1,4 +1,4 @@
-"""Refusals of actions by the kernel, and failed state proofs."""
+"""Exceptions for refused actions and invalid state proofs."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from agentworld_core.errors import AgentWorldError
 
 
 class InvalidProof(AgentWorldError):
-    """The nodes of a state proof do not lead from the root to a statement about the key."""
+    """A state proof has too few or too many nodes for the path from the root to the key."""
 
     code = "invalid_proof"
     wire = "ERR_INVALID_HASH"
 
 
 class ActionRefused(AgentWorldError):
-    """A well-formed action that the rules of the world refuse; ``reason_code`` is a refusal code of the world.
+    """A well-formed action was refused by the kernel or by a module.
 
-    It is raised by action handlers and becomes an ``action.rejected`` event, or the events ``instead`` (kind, payload)
-    when it has any; it never leaves the kernel. Reason and message become part of the ledger, so they may not change;
-    the ``remedy`` is only for a refusal before that.
+    Action handlers raise this and the kernel catches it. The kernel then emits an ``action.rejected`` event, or the
+    (kind, payload) events in ``instead`` if there are any. ``reason_code`` is a key of ``REFUSALS``.
+
+    The code and the message are hashed into blocks and must never change. ``remedy`` is not recorded; a gateway shows
+    it when it rejects the action before execution.
     """
 
     code = "action_refused"
@@ -63,4 +65,4 @@ REFUSALS = {
     "unsupported": "neither the kernel nor a module knows actions of this kind",
     "wrong_world": "the receipt of an effect is of another world",
 }
-"""Why a committed action can fail: the ``code`` of its event and of its receipt, and what it says."""
+"""The reasons for which a committed action can fail, by the ``code`` of its event and its receipt."""
