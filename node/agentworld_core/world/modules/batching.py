@@ -16,18 +16,18 @@ from agentworld_core.world.modules.manifest import REDUCER, ModuleManifest
 from agentworld_core.world.modules.output import Trigger
 
 BATCH_BYTES = 1024 * 1024
-"""The most bytes of documents that one call is given, and of outputs that it is expected to answer with."""
+"""The size limit for the triggers in one batch call, and for the total output that the call is expected to return."""
 
-_MARGIN = 2  # what follows may need that much more fuel and room than what was just measured
-_HEADER_BYTES = 5  # the longest length of a byte string, documents and outputs being smaller than 4 GiB
+_MARGIN = 2  # safety factor on the measured fuel and output size of a call
+_HEADER_BYTES = 5  # the longest CBOR header of a byte string below 4 GiB
 
 
 class Window:
-    """What is known in advance for one module at one stage of a step, and how far it pays to look ahead.
+    """The unused outputs of a module's last batch call at one stage of a step, and the size of its next batch.
 
-    All the answers of a batch are used: the next one may be twice as long. One that did not fit: the next one is as
-    long as the part that was used, so at most about half of what is asked for in advance can be in vain. A call for a
-    batch that fails ends them for this step, because what makes it fail is likely to be asked again.
+    If all outputs of a batch were used, the batch size doubles. Otherwise it shrinks to the number of used outputs, so
+    that at most about half of the work is wasted. A failed batch call disables batching for the rest of the step,
+    because the trigger that caused the failure would probably be in the next batch too.
     """
 
     def __init__(self, module: ModuleManifest):
@@ -41,9 +41,9 @@ class Window:
         self._state: bytes | None = None
 
     def answer(self, trigger: Trigger, state: bytes) -> bytes | None:
-        """Returns the output for this trigger in this state, when it is known; what cannot count any more is dropped.
+        """Return the stored output for a trigger and module state, or None. A mismatch discards all stored outputs.
 
-        The state after it must be given to ``advance``, or the next answers of a reducer do not count.
+        The caller must then pass the resulting module state to ``advance``, or a reducer's next output is discarded.
         """
         if self._at == len(self._answers):
             return None
@@ -54,13 +54,14 @@ class Window:
         return self._take(at)
 
     def advance(self, state: bytes) -> None:
-        """Says on which state the module itself went on after the answer that was taken last."""
+        """Record the module state that resulted from the last output, on which the next stored output builds."""
         self._state = state
 
     def plan(self, trigger: Trigger, ahead: Iterable[Trigger]) -> list[Trigger]:
-        """Returns what to ask for in one call: the trigger, and what may follow it; one alone means a call of its own.
+        """Return the triggers for the next call: ``trigger``, followed by as many from ``upcoming`` as fit.
 
-        The first call of a step is always one of its own, since it shows what calls cost.
+        A list of one trigger means a single call. The first call of a step is always single, because it measures the
+        fuel and the output size of a call.
         """
         planned = [trigger]
         if self._failed or self._size < 2 or not self._fuel:
@@ -79,15 +80,18 @@ class Window:
         return planned
 
     def called(self, *, fuel: int, output_bytes: int) -> None:
-        """Takes note of what a call of its own has cost."""
+        """Record the fuel and the output size of a single call, and allow a batch of two if the size had dropped to
+        one.
+        """
         self._measured(1, fuel, output_bytes)
         if self._size == 1:
             self._size = min(2, self._module.limits.max_batch)
 
     def open(self, triggers: Sequence[Trigger], answers: Sequence[bytes], *, fuel: int, state: bytes) -> bytes:
-        """Takes in the answers to the first of these triggers, and returns that to the very first.
+        """Store the outputs of a batch call, and return the first one.
 
-        That one builds on ``state``, and each of a reducer on the one before it.
+        There may be fewer outputs than triggers. The first output builds on ``state``. In a reducer, each later output
+        builds on the state that the previous one left.
         """
         self._triggers, self._answers = triggers, answers
         self._asked, self._at, self._used, self._state = len(triggers), 0, 0, state
@@ -95,11 +99,14 @@ class Window:
         return self._take(0)
 
     def fail(self) -> None:
-        """Ends batches for this step."""
+        """Disable batching for the rest of the step."""
         self._failed = True
 
     def _find(self, trigger: Trigger, state: bytes) -> int | None:
-        """Returns where the answer is; one of a reducer can only be the next one, for each builds on that before it."""
+        """Return the index of the stored output for a trigger, or None.
+
+        For a reducer only the next output is valid, because each output builds on the previous one.
+        """
         if self._module.kind == REDUCER:
             fits = self._state == state and _same(self._triggers[self._at], trigger)
             return self._at if fits else None
@@ -115,6 +122,7 @@ class Window:
         return found
 
     def _close(self) -> None:
+        """Drop the stored outputs, and adapt the batch size to how many of them were used."""
         if self._used < self._asked:
             self._size = max(1, self._used)
         else:
@@ -123,10 +131,11 @@ class Window:
         self._at = 0
 
     def _measured(self, calls: int, fuel: int, output_bytes: int) -> None:
+        """Store the average fuel and output size of a call, rounded up."""
         self._fuel = max(1, -(-fuel // calls))
         self._output = max(1, -(-output_bytes // calls))
 
 
 def _same(one: Trigger, other: Trigger) -> bool:
-    """True when a call is given the same for both: they are of one stage, and the document says the rest."""
+    """Return whether two triggers of the same stage give a module the same input."""
     return one.noun == other.noun and one.encoded == other.encoded

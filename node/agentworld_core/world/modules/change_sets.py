@@ -1,6 +1,7 @@
-"""Change sets of proposals, and their dry run.
+"""The change set of a proposal, and its dry run.
 
-``parse_changes`` reads its structure; whether it may be applied to a state is said by ``shadow``.
+``parse_changes`` validates only the structure. ``DryRun`` checks whether the changes can be applied to a state.
+Actions, events and commands call the dry run a "shadow".
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ _ADMINISTRATORS = "administrators"
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """A manifest to register, not checked yet; ``upgrade_from`` and ``wasm_hash`` are what an upgrade says about it."""
+    """A module version to register, with its unvalidated manifest.
+
+    ``upgrade_from`` and ``wasm_hash`` are set only for an upgrade.
+    """
 
     module_id: str
     version: str
@@ -64,7 +68,7 @@ class Registration:
 
 @dataclass(frozen=True, slots=True)
 class Activation:
-    """A version of a module to put in force."""
+    """A module version to activate."""
 
     module_id: str
     version: str
@@ -72,7 +76,7 @@ class Activation:
 
 @dataclass(frozen=True, slots=True)
 class Withdrawal:
-    """A module whose active version goes out of force, and why; a rollback puts the one before it back."""
+    """A module to deactivate, or to roll back to its previous version, with the reason."""
 
     module_id: str
     reason: str
@@ -83,7 +87,7 @@ _T = TypeVar("_T", Registration, Activation, Withdrawal)
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ChangeSet:
-    """A change set; every list is in order of module ids, in which it is applied."""
+    """The parsed changes of a proposal. Each list of modules is sorted by module id, and is applied in that order."""
 
     register: tuple[Registration, ...]
     upgrade: tuple[Registration, ...]
@@ -92,19 +96,22 @@ class ChangeSet:
     rollback: tuple[Withdrawal, ...]
     patch: tuple[Operation, ...]
     new_version: int | None
-    document: dict[str, Value]  #: what it was read from
+    document: dict[str, Value]  #: the document that was parsed
 
     def content_after(self, manifest: ManifestRecord) -> tuple[int, Content]:
-        """Returns version and content of the manifest after the patch; raises InvalidField when it does not fit."""
+        """Return the version and the content of the world's manifest after the patch.
+
+        Raises InvalidField if the new version is not higher, or if the patch cannot be applied.
+        """
         version = manifest.version + 1 if self.new_version is None else self.new_version
         if version <= manifest.version:
             raise InvalidField(f"must be above {manifest.version}", field="changes.new_version")
         return version, apply_patch(manifest.content, self.patch, "changes.patch")
 
     def hash_after(self, manifest: ManifestRecord) -> str:
-        """Returns the hash of the full manifest that a proposal stands for: patched, and with its changes of modules.
+        """Return the hash that identifies the proposed result: the patched manifest together with the module changes.
 
-        It equals the hash after the proposal is applied when no modules are changed.
+        If the proposal changes no modules, this equals the hash of the manifest after the proposal is applied.
         """
         version, content = self.content_after(manifest)
         modules = {name: self.document[name] for name in _LISTS if self.document.get(name)}
@@ -112,13 +119,16 @@ class ChangeSet:
 
 
 def administrators(content: Content) -> list[Value]:
-    """Returns the parties that a manifest names; a world that had one home before may keep anything under that key."""
+    """Return the administrator parties that the content of a world's manifest names.
+
+    The list is empty if the key holds any other value, which is possible in a world that was not always shared.
+    """
     named = content.get(_ADMINISTRATORS)
     return named if isinstance(named, list) else []
 
 
 def without_administrators(tree: Tree) -> Tree:
-    """Returns a state whose manifest names none."""
+    """Return the state with the list of administrators removed from its manifest."""
     draft, manifest = StateDraft(tree), read_manifest(tree)
     if _ADMINISTRATORS in manifest.content:
         content = {name: value for name, value in manifest.content.items() if name != _ADMINISTRATORS}
@@ -127,9 +137,9 @@ def without_administrators(tree: Tree) -> Tree:
 
 
 def parse_changes(value: Value) -> ChangeSet:
-    """Returns the change set of a document; raises InvalidField that names the place.
+    """Parse a change set. Raises InvalidField with the path of the invalid field.
 
-    Manifests are taken as maps that name their module and version: whether they are right is for ``shadow`` to say.
+    Module manifests only have to be maps with a module id and a version here. ``DryRun`` validates the rest.
     """
     given = take_map(value, "changes", needed=(), optional=(*_LISTS, "patch", "new_version"))
     if not given:
@@ -152,7 +162,7 @@ def _new_version(value: Value) -> int | None:
 
 
 def _in_order(name: str, lists: dict[str, list[Value]], read: Callable[[Value, str], _T]) -> tuple[_T, ...]:
-    """Returns the items of a list in order of their modules, each of which it may name once."""
+    """Parse one list of a change set and sort it by module id. Raises InvalidField if a module occurs twice."""
     items = [read(value, f"changes.{name}[{index}]") for index, value in enumerate(lists[name])]
     ids = [item.module_id for item in items]
     for index, module_id in enumerate(ids):
@@ -196,10 +206,11 @@ def _withdrawal(value: Value, field: str) -> Withdrawal:
     )
 
 
-# Dry run of a proposal: everything that prevents its changes, and their effect.
+# The dry run of a proposal reports the errors that prevent its changes, and describes what the changes would do.
 #
-# The report is a function of the proposal, the state and the sandbox's verdict on the code, and part of the ledger. Its
-# errors have one of these codes, the place in the change set, and a sentence of this project's own.
+# The report is hashed into a block, so it must depend only on the proposal, the state, and whether the sandbox accepts
+# the code. Each error has one of the codes below, a path in the change set, and a message that never comes from a
+# library.
 
 HASH_MISMATCH = "HASH_MISMATCH"
 ARTIFACT_MISSING = "ARTIFACT_MISSING"
@@ -216,21 +227,24 @@ FAILED = "failed"
 
 @dataclass(kw_only=True)
 class Shadow:
-    """One dry run, and what it found."""
+    """One dry run of a change set against a state, with the errors, warnings and change descriptions that it
+    collects.
+    """
 
     draft: StateDraft
     changes: ChangeSet
     sandbox: Sandbox | None
     tick: int
-    parties: Sequence[str] = ()  #: of a shared world
+    parties: Sequence[str] = ()  #: the parties of a shared world
     errors: list[Value] = field(default_factory=list)
     warnings: list[Value] = field(default_factory=list)
     effects: list[Value] = field(default_factory=list)
 
     def report(self) -> dict[str, Value]:
-        """Returns the shadow report of the change set.
+        """Run all checks and return the report, with its status, errors, warnings and a description of the changes.
 
-        Without a sandbox the code itself is not checked again: so when a proposal is applied, after its shadow passed.
+        Without a sandbox, the code itself is not validated. That is enough for applying a proposal, whose code has
+        passed an earlier dry run.
         """
         manifest = self.draft.record(ManifestRecord) or ManifestRecord()
         found = ""
@@ -255,7 +269,7 @@ class Shadow:
         }
 
     def refuse(self, code: str, path: str, message: str) -> None:
-        """Notes what keeps the changes from being applied."""
+        """Record an error that prevents the changes from being applied."""
         self.errors.append({"code": code, "path": path[:128], "message": message[:256]})
 
     def _check_administrators(self, manifest: ManifestRecord) -> None:
@@ -357,7 +371,8 @@ class Shadow:
             if self.draft.rules < ROWS and reads_world(code):
                 raise InvalidModule("the rules of this world give a module nothing", field="imports")
         except InvalidModule:
-            # What a sandbox says about it is its own text; the verdict alone is the same everywhere.
+            # The sandbox's error text may differ between nodes. Only its verdict is deterministic, so we use our own
+            # text.
             says = "the artifact is no module that exports memory, alloc and what the manifest names, without imports"
             self.refuse(ABI_INCOMPATIBLE, f"{place}.wasm_hash", says)
 
@@ -386,7 +401,7 @@ class Shadow:
             self.refuse(LIMITS_EXCEEDED, "changes.activate", says)
 
     def _check_rollback(self, item: Withdrawal) -> int:
-        """Returns by how many the active modules become more."""
+        """Check a rollback, and return the resulting change in the number of active modules: -1, 0 or 1."""
         place = f"changes.rollback.{item.module_id}"
         activated = [other.module_id for other in self.changes.activate]
         if item.module_id in [*activated, *(other.module_id for other in self.changes.deactivate)]:
@@ -413,7 +428,7 @@ class Shadow:
         return 0
 
     def _check_known(self, module_id: str, version: str, place: str) -> None:
-        """Notes when a version of earlier is not registered, or has made room for the code of others."""
+        """Record an error if an earlier version of a module is not registered, or if its code has been evicted."""
         known = self.draft.record(RegistryRecord, module_id, version)
         if known is None:
             self.refuse(VERSION_CONFLICT, place, f"version {version} is not registered")

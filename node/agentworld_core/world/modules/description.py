@@ -1,4 +1,4 @@
-"""What a module says of itself (docs/modules.md): its checks, and how a file of it becomes a part of the code."""
+"""Validate a module's JSON description of its actions and events, and embed it in the code (docs/modules.md)."""
 
 from __future__ import annotations
 
@@ -32,12 +32,15 @@ _INNER = {"array": "items", "object": "additionalProperties"}
 
 
 def action_kinds(manifest: ModuleManifest) -> list[str]:
-    """Returns the kinds of actions that a module is called for; some may end with ``*``."""
+    """Return the action kinds that a module subscribes to. An entry that ends with ``*`` is a prefix pattern."""
     return [kind for one in manifest.subscriptions if one.stage in ACTION_STAGES for kind in one.kinds]
 
 
 def take_payload(value: Value, field: str) -> dict[str, Any]:
-    """Returns the schema of an action or event; raises InvalidField unless clients understand every word of it."""
+    """Validate the JSON Schema of an action or event payload, and return it.
+
+    Raises InvalidField if the schema is invalid or uses a keyword that clients do not support.
+    """
     schema = _take(value, field, _OF_PAYLOAD)
     for name, one in schema.get("properties", {}).items():
         _check_field(one, f"{field}.properties.{name}")
@@ -48,6 +51,7 @@ def take_payload(value: Value, field: str) -> dict[str, Any]:
 
 
 def _check_field(value: Value, field: str) -> None:
+    """Validate the JSON Schema of one payload field, including nested items and its default. Raises InvalidField."""
     name = value.get("type") if isinstance(value, dict) else None
     if isinstance(name, list) and name[1:] == ["null"]:
         name = name[0]
@@ -91,7 +95,10 @@ def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
 
 
 def _take(value: Value, field: str, words: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a map that has no other keys than these, each with what its schema says."""
+    """Return the value if it is a map whose keys are all in ``keywords`` and whose values match the schemas there.
+
+    Raises InvalidField otherwise.
+    """
     if not isinstance(value, dict):
         raise InvalidField("must be an object", field=field, value=value)
     for word, one in value.items():
@@ -103,7 +110,11 @@ def _take(value: Value, field: str, words: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def described(code: bytes, manifest: dict[str, Any], text: bytes, *, file: str) -> tuple[bytes, dict[str, Any]]:
-    """Returns code that has the description of a file, and the manifest for that; raises InvalidField."""
+    """Validate a JSON description and append it to a module's code as a custom section.
+
+    Returns the new code, and the manifest with the new ``wasm_hash``. A description that this function appended earlier
+    is replaced. ``file`` names the description in errors. Raises InvalidField.
+    """
     said = _take(read_json(text, file), file, _PARTS)
     kinds = action_kinds(parse_manifest(manifest))
     for part in ("actions", "events"):
@@ -122,7 +133,7 @@ def described(code: bytes, manifest: dict[str, Any], text: bytes, *, file: str) 
 
 
 def _section(content: bytes) -> bytes:
-    """Returns the custom section; its size is written in five bytes, as WebAssembly allows."""
+    """Encode the description section. Its size is padded to five LEB128 bytes, as WebAssembly allows."""
     body = bytes([len(DESCRIPTION)]) + DESCRIPTION + content
     padded_size = [(len(body) >> shift) & 0x7F | 0x80 for shift in range(0, 28, 7)] + [0]
     return bytes([_CUSTOM_SECTION_ID, *padded_size]) + body

@@ -1,7 +1,7 @@
-"""Modules in the genesis: their checks, and the state before the first block.
+"""Validate the modules of a genesis, and install them in the state before the first block.
 
-They are checked as a proposal that brings them in would be, and recorded as if one had: so they are upgraded and taken
-out of force by proposals like all others. Their registration names tick 0 and proposal 0, which no proposal has.
+They are validated and recorded as if a proposal had added them, so later proposals can upgrade and deactivate them like
+any other module. Their registration has tick 0 and proposal number 0, which no real proposal has.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ from agentworld_core.world.state import RULES, RulesRecord, StateDraft
 from agentworld_core.world.tree import Tree
 
 BEFORE_ALL = 0
-"""The tick and the proposal that brought the modules of the genesis in."""
+"""The tick and the proposal number that are recorded for the modules of the genesis."""
 
 
 def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, beside: Tree | None = None) -> None:
-    """Raises InvalidField unless a world can begin with these modules: each right, in order of ids, not too much.
+    """Raise InvalidField unless the modules of a genesis are valid, sorted by id, and within the count and size limits.
 
-    ``beside`` is the state that the world begins with besides.
+    ``inherited`` is the state that a forked world starts from.
     """
     if len(modules) > MAX_GENESIS_MODULES:
         raise InvalidField(f"must be at most {MAX_GENESIS_MODULES}", field=field, value=len(modules))
@@ -63,7 +63,7 @@ def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, b
 
 
 def check_size(modules: Sequence[GenesisModule], field: str) -> None:
-    """Raises InvalidField when modules are together more than a genesis document carries."""
+    """Raise InvalidField if the total size of the modules exceeds the limit of a genesis document."""
     size = sum(len(module.code) + len(module.manifest_cbor) for module in modules)
     if size > MAX_GENESIS_MODULE_BYTES:
         raise InvalidField(
@@ -77,10 +77,10 @@ def check_size(modules: Sequence[GenesisModule], field: str) -> None:
 def check_module(
     module: GenesisModule, field: str, *, beside: Tree | None = None, sandbox: Sandbox | None = None
 ) -> ModuleManifest:
-    """Returns the manifest of a module that a world can begin with; raises InvalidField that names what is wrong.
+    """Validate one module for a genesis, and return its parsed manifest. Raises InvalidField.
 
-    ``beside`` is that of ``check_modules``. ``sandbox`` checks the code itself as well, which without one is only
-    looked at from outside.
+    ``inherited`` is the state that a forked world starts from. With a ``sandbox``, the engine validates the code as
+    well. Without one, only its structure and exports are checked.
     """
     document = manifest_of(module, field)
     manifest = parse_manifest(document, field)
@@ -98,9 +98,9 @@ def check_module(
 
 
 def put_modules(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
-    """Puts modules, which have been checked, into the state that a world begins with: registered and in force.
+    """Register and activate validated modules in the initial state of a world.
 
-    Where it has modules already, one takes the place of another version of itself, and goes on with its state.
+    If the state is inherited and has another version of a module, the new version replaces it and keeps its state.
     """
     has_some = draft.record(ManifestRecord) is not None
     _put_artifacts(draft, modules)
@@ -119,7 +119,10 @@ def put_modules(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
 
 
 def with_new_version(manifest: dict[str, Value], state: Tree) -> dict[str, Value] | None:
-    """Returns the manifest under a version that a state does not know yet, None where the same module is in force."""
+    """Return a copy of a module manifest with a version number that is not yet registered in the state.
+
+    Returns None if the active version has the same manifest, apart from the version number.
+    """
     module_id, version = take(manifest, "module_id", str), take(manifest, "version", str)
     active = ActiveRecord.read(state, module_id)
     if active is not None:
@@ -134,13 +137,14 @@ def with_new_version(manifest: dict[str, Value], state: Tree) -> dict[str, Value
 
 
 def next_version(version: str) -> str:
-    """Returns the version after this one: 1.0.4 after 1.0.3."""
+    """Return the next version string: 1.0.4 after 1.0.3. If it does not end in ``.NUMBER``, append ``.1``."""
     before, _, last = version.rpartition(".")
     return f"{before}.{int(last) + 1}" if before and last.isdecimal() else f"{version}.1"
 
 
 def _put_artifacts(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
-    for artifact, code in {content_id(module.code): module.code for module in modules}.items():  # some may share one
+    # modules may share code
+    for artifact, code in {content_id(module.code): module.code for module in modules}.items():
         known = draft.record(ArtifactRecord, artifact)
         received = 0 if known is None else known.received
         for piece in split_artifact(code)[received:]:
@@ -166,9 +170,9 @@ def _check_code(code: bytes, manifest: ModuleManifest, field: str, sandbox: Sand
 
 
 def _check_rest(module: GenesisModule, manifest: ModuleManifest, field: str, beside: Tree) -> None:
-    """Raises InvalidField for the first thing that the shadow of a proposal of this module would find."""
+    """Dry-run a proposal that would register and activate the module, and raise InvalidField for its first error."""
     document, draft = manifest_of(module, field), StateDraft(beside)
-    draft.put(RulesRecord(RULES))  # what those of the world do not allow is said by the check of the genesis
+    draft.put(RulesRecord(RULES))  # the check of the genesis reports features that its version lacks
     _put_artifacts(draft, (module,))
     activation: dict[str, Value] = {"module_id": manifest.module_id, "version": manifest.version}
     changes = parse_changes({"register": [document], "activate": [activation]})

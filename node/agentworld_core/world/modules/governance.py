@@ -1,13 +1,15 @@
-"""Governance of a running world: proposals, approvals, artifacts and effects.
+"""Governance actions of a running world: proposals, approvals, artifacts, grants and effect receipts.
 
-Every action here must be signed with a governance key of the directory that governs the height, except that anybody may
-bring the receipt of an effect, which is signed by itself. A proposal goes from
-``proposed`` over ``shadowed`` and ``approved`` to ``applied``, or to ``rejected`` from any of these. Who approves is
-not the author; together their keys must reach the governance threshold, as under a directory, each counted once. Rules
-of modules do not apply to these actions: otherwise a bad rule could never be taken out of force.
+Each action must be signed with a governance key of the membership directory that applies at its height. The exception
+is ``effect.settle``, which any agent may submit, because the receipt in it has its own signature. Modules cannot refuse
+or replace these actions, or a bad module could never be deactivated.
 
-Grants, policies and receipts need no proposal. In a shared world one party would so decide for all: there they are for
-the *administrators*, the parties that the world's manifest names.
+A proposal moves through the states ``proposed``, ``shadowed`` (its dry run has passed), ``approved`` and ``applied``.
+It can be ``rejected`` at any time before it is applied. An approver must be a different agent than the author. The
+distinct keys of the author and the approvers must reach the governance threshold, as for a membership directory.
+
+Grants, policies and receipts need no proposal. In a shared world this would let one party decide for all, so they are
+limited to the *administrators*, the parties that the world's manifest names.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ from agentworld_core.world.modules.state_records import (
 from agentworld_core.world.state import ADMINISTRATORS, APPROVALS_COUNT, AgentRecord, StateDraft
 from agentworld_core.world.tree import MAX_VALUE_BYTES, Tree
 
-# The actions by which governance puts code, rules and resources into a world, and the shape of their payloads.
+# The governance action kinds, and the validation of their payloads.
 
 ARTIFACT_PUT = "artifact.put"
 ARTIFACT_REMOVE = "artifact.remove"
@@ -108,7 +110,7 @@ MAX_SIGNERS = 16
 _MAX_NUMBER = 2**63 - 1
 
 Check = Callable[[Any, str], object]
-"""Raises InvalidField or TooLarge for what is wrong with a field's value; it is given the field's name as well."""
+"""A validator that takes a field's value and name, and raises InvalidField or TooLarge if the value is invalid."""
 
 
 def _take_piece(value: Value, field: str) -> None:
@@ -147,7 +149,7 @@ def _take_rules(value: Value, field: str) -> None:
 
 
 def take_resource(value: Value, field: str) -> str:
-    """Returns the name of a resource; raises InvalidField."""
+    """Return the value if it is a resource name: 1 to 32 letters, digits or ``_``. Raises InvalidField otherwise."""
     take_text(value, field, least=1, most=MAX_RESOURCE_KIND)
     return take_export(value, field)
 
@@ -184,7 +186,7 @@ GOVERNANCE_FIELDS: dict[str, dict[str, Check]] = {
 }
 
 OPTIONAL_FIELDS = {CAPABILITY_GRANT: frozenset({"signers"})}
-"""The fields of a payload that may be left out."""
+"""The payload fields that may be omitted, by action kind."""
 
 MAX_OPEN_PROPOSALS = 32
 _WITHOUT_PROPOSAL = (CAPABILITY_GRANT, CAPABILITY_REVOKE, POLICY_SET, RESOURCE_GRANT)
@@ -192,11 +194,11 @@ _WITHOUT_PROPOSAL = (CAPABILITY_GRANT, CAPABILITY_REVOKE, POLICY_SET, RESOURCE_G
 
 @dataclass(frozen=True, slots=True)
 class Governance:
-    """The keys that govern a height, and how many of them a change of the world's code needs."""
+    """The governance keys at a height, and the number of them that must sign a proposal."""
 
     key_ids: tuple[str, ...] = ()
     threshold: int = 1
-    parties: Mapping[str, str] = field(default_factory=dict)  #: whose each key is, in a shared world
+    parties: Mapping[str, str] = field(default_factory=dict)  #: in a shared world, the party that owns each key id
 
 
 NO_GOVERNANCE = Governance()
@@ -204,7 +206,7 @@ NO_GOVERNANCE = Governance()
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GovernanceContext:
-    """Context of the check of a governance action: the state so far, who governs, the tick, and what checks code."""
+    """The inputs for executing a governance action: state draft, governance keys, tick, and a sandbox to check code."""
 
     draft: StateDraft
     governance: Governance
@@ -213,11 +215,11 @@ class GovernanceContext:
 
     @property
     def parties(self) -> Mapping[str, str]:
-        """The party of each key; nothing in a world of one home, and by rules that do not know of parties."""
+        """The party of each governance key. Empty unless the world is shared and has protocol version 3 or later."""
         return self.governance.parties if self.draft.rules >= ADMINISTRATORS else {}
 
     def administers(self, key_id: str) -> bool:
-        """True for a key that grants, sets policies and signs any receipt, all by itself."""
+        """Return whether a key may grant, set policies and sign any effect receipt without a proposal."""
         if key_id not in self.governance.key_ids:
             return False
         manifest = self.draft.record(ManifestRecord) or ManifestRecord()
@@ -225,9 +227,13 @@ class GovernanceContext:
 
 
 def govern(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
-    """Returns the events of a governance action; raises ActionRefused, SandboxMissing for code to check."""
+    """Validate a governance action and return its events, without applying them.
+
+    Raises ActionRefused if the action is unauthorized or invalid. Raises SandboxMissing if a dry run has to check code
+    and there is no sandbox.
+    """
     kind, key_id = action.action_kind, key_id_of(action.public_key)
-    # Any agent may bring the receipt of an effect: what counts is who signed it.
+    # Any agent may submit an effect receipt. It is authorized by the signature of the receipt itself.
     if kind != EFFECT_SETTLE and key_id not in context.governance.key_ids:
         raise ActionRefused("unauthorized", f"no governance key signs {kind}")
     if kind in _WITHOUT_PROPOSAL and not context.administers(key_id):
@@ -271,6 +277,7 @@ def _shadow(context: GovernanceContext, _action: ActionEnvelope, payload: Payloa
 
 
 def _approve(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
+    """Return the event for an approval. Its field ``settled`` is true if the proposal now reaches the threshold."""
     number, record = _proposal(context, payload, (SHADOWED,))
     key_id = key_id_of(action.public_key)
     if action.actor_id in _people(record):
@@ -284,6 +291,10 @@ def _approve(context: GovernanceContext, action: ActionEnvelope, payload: Payloa
 
 
 def _apply(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> Produced:
+    """Return the events that apply an approved proposal.
+
+    The threshold and the dry run are checked again, because the keys and the state may have changed since the approval.
+    """
     number, record = _proposal(context, payload, (APPROVED,))
     manifest = _manifest_at(context, record.base)
     if not _reached(context, _keys(record)):
@@ -352,7 +363,7 @@ def _grant_resource(context: GovernanceContext, _action: ActionEnvelope, payload
 
 
 def _manifest_at(context: GovernanceContext, base: str) -> ManifestRecord:
-    """Returns the world's manifest; raises ActionRefused unless it is the one that a proposal was made on top of."""
+    """Return the world's manifest. Raises ActionRefused if its hash is not ``base``, the base of a proposal."""
     manifest = context.draft.record(ManifestRecord) or ManifestRecord()
     if base != manifest.hash:
         raise ActionRefused(
@@ -362,6 +373,10 @@ def _manifest_at(context: GovernanceContext, base: str) -> ManifestRecord:
 
 
 def _proposal(context: GovernanceContext, payload: Payload, states: Sequence[str]) -> tuple[int, ProposalRecord]:
+    """Return the number and record of the payload's proposal.
+
+    Raises ActionRefused unless it is in one of ``states``.
+    """
     number = take(payload, "proposal", int)
     record = context.draft.record(ProposalRecord, number)
     if record is None:
@@ -372,7 +387,9 @@ def _proposal(context: GovernanceContext, payload: Payload, states: Sequence[str
 
 
 def _check_room(record: ProposalRecord) -> None:
-    """Raises ActionRefused for a proposal that the state cannot hold: with it no block could be made."""
+    """Raise ActionRefused if a proposal record is too large for a state value, which would make the whole block
+    fail.
+    """
     if len(record.encode()) > MAX_VALUE_BYTES:
         raise ActionRefused("too_large", f"the proposal would have more than {MAX_VALUE_BYTES} bytes")
 
@@ -402,20 +419,24 @@ def _reached(context: GovernanceContext, key_ids: Sequence[str]) -> bool:
     return len({key for key in key_ids if key in context.governance.key_ids}) >= context.governance.threshold
 
 
-# Effects: who may settle one with a receipt, and when it expires.
+# Settlement and expiry of effects.
 #
-# A module asks for an effect, a capability and a policy allow it, and it waits in the state. A program outside of the
-# world carries it out and signs a receipt, which any agent may bring onto the ledger. The first valid one settles the
-# effect; one that is not settled in time expires. Either way the effect waits no longer, and the event is routed to the
-# modules. Rules do not apply to receipts: they say what has happened, which no rule can undo.
+# A module requests an effect. If a capability and a policy allow it, the effect is stored as pending. A worker outside
+# the world performs it and signs a receipt, which any agent may submit. The first valid receipt settles the effect, and
+# an effect that is not settled in time expires. In both cases the pending record is deleted, and the event is delivered
+# to the modules. Modules cannot refuse a receipt, because it reports something that has already happened.
 
 
 def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
-    """Returns the event of a receipt that settles an effect.
+    """Validate the receipt in an ``effect.settle`` action, and return the event that settles its effect.
 
-    Raises ActionRefused: ``wrong_world``, ``invalid_signature``, ``not_found`` for an effect that never was,
-    ``expired`` and ``already_settled`` for one that waits no longer, ``hash_mismatch`` for a receipt of another effect,
-    ``unauthorized`` for a key that the effect's capability does not name.
+    Raises ActionRefused with one of these codes:
+
+    - ``wrong_world`` or ``invalid_signature`` for an invalid receipt.
+    - ``not_found`` if the effect never existed.
+    - ``expired`` or ``already_settled`` if the effect is not pending.
+    - ``hash_mismatch`` if the receipt describes another effect.
+    - ``unauthorized`` if the signer is neither an administrator nor a signer of the effect's capability.
     """
     receipt = parse_receipt(payload["receipt"])
     number, key_id = receipt.intent, key_id_of(receipt.public_key)
@@ -452,7 +473,10 @@ def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload
 
 
 def _closed(receipt: EffectReceipt, tick: int) -> ActionRefused:
-    """Returns why an effect waits no longer, as far as the receipt tells: the state keeps nothing of closed ones."""
+    """Return the refusal for a receipt whose effect is not pending.
+
+    The state keeps no record of closed effects, so the reason is inferred from the receipt's expiry tick.
+    """
     if receipt.expires_tick and tick > receipt.expires_tick:
         says = f"receipt.expires_tick: effect {receipt.intent} has expired, or was settled before"
         return ActionRefused("expired", says)
@@ -460,7 +484,7 @@ def _closed(receipt: EffectReceipt, tick: int) -> ActionRefused:
 
 
 def expired(tree: Tree, tick: int) -> Iterator[tuple[str, Payload]]:
-    """Yields the events of the effects whose last tick is over when a step begins, in the order of these ticks."""
+    """Yield an ``effect.expired`` event for each pending effect that expired before ``tick``, in order of expiry."""
     count = EffectCount.read(tree)
     if count is None or not count.pending:
         return

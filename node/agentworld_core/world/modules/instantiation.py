@@ -27,7 +27,7 @@ def element_bytes(code: bytes) -> int:
 
 
 def instantiation_fuel(table: ModuleTable, tree: Tree, artifact: str) -> int:
-    """Return the fuel that each call of an active module's artifact takes from its block, beside the call's own."""
+    """Return the extra fuel that each call of an active module costs its block, for copying its element segments."""
     fuel_by_artifact = _cache_of(table)
     if artifact not in fuel_by_artifact:
         code = read_artifact(StateDraft(tree), artifact)
@@ -39,5 +39,5 @@ def instantiation_fuel(table: ModuleTable, tree: Tree, artifact: str) -> int:
 
 @lru_cache(maxsize=16)
 def _cache_of(_table: ModuleTable) -> dict[str, int]:
-    """Return the fuel of the artifacts that have been read; it lasts as long as the same modules are active."""
+    """Return the fuel cache of a module table, by artifact. It is reused while the same modules are active."""
     return {}

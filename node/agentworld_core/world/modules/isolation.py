@@ -37,7 +37,7 @@ def parse_rule_names(module: ModuleManifest, data: bytes) -> list[str]:
 
 
 def with_rule_name(failure: ModuleFailed, name: str) -> ModuleFailed:
-    """Return a failure that names its rule. The text that a module leaves before a trap does so already."""
+    """Return the failure with the rule's name in its message. A trap with a message already names the rule."""
     if failure.reason_code == "trap" and failure.message:
         return failure
     return ModuleFailed(failure.reason_code, f"{name}: {failure.message or failure.reason_code}")

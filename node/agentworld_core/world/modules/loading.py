@@ -12,9 +12,9 @@ from agentworld_core.world.tree import Tree
 
 
 def warm_up(tree: Tree, sandbox: Sandbox) -> int:
-    """Makes the active modules of a state callable, in order of their ids, and returns how many there are.
+    """Load all active modules of a state into the sandbox, in order of their ids, and return their number.
 
-    Raises SandboxFault for the first that the sandbox does not take.
+    Raises SandboxFault for the first module that cannot be loaded.
     """
     table = open_table(tree)
     modules = () if table is None else table.modules
@@ -24,7 +24,10 @@ def warm_up(tree: Tree, sandbox: Sandbox) -> int:
 
 
 def load(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
-    """Gives the sandbox the code of a module from the state, unless it has it."""
+    """Load a module's code from the state into the sandbox, unless it is already loaded.
+
+    Raises SandboxFault if the code is missing from the state or the sandbox rejects it.
+    """
     if sandbox.has(module.wasm_hash):
         return
     code = read_artifact(StateDraft(tree), module.wasm_hash)
@@ -33,7 +36,8 @@ def load(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
     try:
         sandbox.load(module.wasm_hash, code)
     except (InvalidModule, HashMismatch) as error:
-        # The ledger says that this code was checked: a sandbox that refuses it is not the one of the others.
+        # The code passed this check when it was registered, so this node's sandbox differs from that of the other
+        # nodes. That is a fault of this node, and must not be recorded as a failed call.
         raise SandboxFault(
             f"the sandbox refuses the code of an active module: {error}", field="artifact", value=module.wasm_hash
         ) from error

@@ -1,7 +1,8 @@
 """Module manifests, and the filters of their subscriptions.
 
-It is a document of maps, lists, text and whole numbers, the same as JSON and as CBOR. ``parse_manifest`` reads it field
-by field; what it returns is within its own bounds, but only ``governance`` can say whether a world would take it.
+A manifest consists of maps, lists, strings and integers, so it has the same form in JSON and in CBOR.
+``parse_manifest`` validates each field by itself. Whether a particular world accepts the module is decided by the dry
+run of its proposal, in ``change_sets``.
 """
 
 from __future__ import annotations
@@ -50,10 +51,10 @@ _ANY_NUMBER = 2**63 - 1
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ModuleLimits:
-    """What one call of a module may use, how many calls it gets in a step, how many of them may be made as one, and how
-    many rows the module may keep.
+    """The resource limits that a module declares. Each defaults to 0, which allows nothing.
 
-    0, the default, allows nothing.
+    ``max_call_rate`` is the number of calls in a step, ``max_batch`` the number of triggers in one batch call, and
+    ``max_rows`` the total number of stored rows. The other limits apply to each call; ``max_gas`` is its fuel.
     """
 
     max_mem_bytes: int = 0
@@ -66,9 +67,10 @@ class ModuleLimits:
     max_rows: int = 0
 
     def to_value(self) -> dict[str, Value]:
-        """Returns the map that manifests and the context of calls hold; what came later is in it unless it is 0.
+        """Return the limits as the map that appears in manifests and in the ``ctx`` of a call.
 
-        What a module that says nothing of batches or rows is given must stay what it was.
+        ``max_batch`` and ``max_rows`` are omitted if they are 0. They were added later, and the input of a module that
+        does not use them must not change.
         """
         value: dict[str, Value] = {field.name: getattr(self, field.name) for field in fields(self)}
         return {name: limit for name, limit in value.items() if limit or name not in ("max_batch", "max_rows")}
@@ -84,12 +86,15 @@ SYSTEM_LIMITS = ModuleLimits(
     max_batch=4096,
     max_rows=10_000_000,
 )
-"""What no manifest may exceed. Outputs become events and state everywhere, hence less than a sandbox could return."""
+"""The highest limits that a manifest may declare.
+
+The output limit is lower than the sandbox could handle, because outputs become events and state on every node.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """What a module is called for: kinds of actions or events, at which stage, and only if the filter matches."""
+    """A module's subscription to kinds of actions or events at one stage, restricted by a filter."""
 
     kinds: tuple[str, ...]
     stage: str
@@ -98,7 +103,7 @@ class Subscription:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ModuleManifest:
-    """A manifest that has been read; ``entry`` is the export for one call, ``batch_entry`` the one for many at once."""
+    """A parsed module manifest: the module's identity, code hash, subscriptions, capabilities and limits."""
 
     module_id: str
     name: str
@@ -113,24 +118,24 @@ class ModuleManifest:
 
     @property
     def called_exports(self) -> tuple[str, ...]:
-        """The exports without those that every module has: its memory, and the function that makes room in it."""
+        """The exported entry points, without the memory and ``alloc`` that every module exports."""
         return tuple([name for name in self.exports if name not in (ALLOC, MEMORY)])
 
     @property
     def entry(self) -> str:
-        """The export that a call enters: ``reduce`` of a reducer, which keeps state, ``call`` of a pure module."""
+        """The export for a single call: ``reduce`` for a reducer, which keeps state, and ``call`` for a pure module."""
         return ENTRIES[self.kind]
 
     @property
     def batch_entry(self) -> str:
-        """The export that answers many calls at once; it is asked only when ``limits.max_batch`` is above 1."""
+        """The export for a batch call. It is used only if ``limits.max_batch`` is above 1."""
         return BATCH_ENTRIES[self.kind]
 
 
 def parse_manifest(value: Value, field: str = "manifest", *, rules: int = RULES) -> ModuleManifest:
-    """Returns the manifest of a document; raises InvalidField that names the field, what is wrong and what is right.
+    """Parse a module manifest. Raises InvalidField with the path of the invalid field.
 
-    By ``rules`` of a world before ROWS nobody knows ``max_rows``.
+    ``rules`` is the protocol version. Before version 3, ``limits.max_rows`` is an unknown field.
     """
     try:
         size = len(encode_value(value))
@@ -195,12 +200,15 @@ _NEEDED = ("module_id", "name", "version", "kind", "wasm_hash", "interface_versi
 _OPTIONAL = ("role", "subscriptions", "required_caps", "limits")
 
 
-# Subscription filters: JSON Pointer rules, in time bounded by their size.
+# Subscription filters compare the values at JSON Pointers, in time that is bounded by the size of the filter.
 #
 # A rule is ``{"path": "/payload/to/0", OPERATOR: VALUE}`` with exactly one of ``eq ne gt gte lt lte glob``. A list of
-# rules matches when all do; ``{"all": [...], "any": [...]}`` when all of the first and one of the second do. A pointer
-# that leads nowhere matches no rule, ``ne`` included. Numbers are compared with numbers alone. Manifests have no
-# regular expressions: their cost can explode and their meaning follows a library; ``glob`` knows ``*`` and ``?``.
+# rules matches if all of them match. ``{"all": [...], "any": [...]}`` matches if all rules of the first list and one of
+# the second match. A pointer that does not resolve matches no rule, not even ``ne``. The ordering operators match only
+# integers.
+#
+# ``glob`` supports ``*`` and ``?``. Regular expressions are not offered, because their cost can be exponential and
+# their semantics would depend on a library version.
 
 MAX_RULES = 16
 MAX_POINTER_LENGTH = 256
@@ -214,7 +222,7 @@ _MISSING = object()
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One comparison of the value that a pointer leads to."""
+    """One condition of a filter: compare the value at a JSON Pointer with an operand."""
 
     path: tuple[str, ...]
     operator: str
@@ -223,13 +231,13 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Matches when all of ``every`` match and, if ``some`` has any, one of these."""
+    """A subscription filter. All rules in ``every`` must match, and at least one in ``some`` unless that is empty."""
 
     every: tuple[Rule, ...] = ()
     some: tuple[Rule, ...] = ()
 
     def matches(self, document: Value) -> bool:
-        """True when the document passes."""
+        """Return whether the document of an action or event passes the filter."""
         if not all(_holds(rule, document) for rule in self.every):
             return False
         return not self.some or any(_holds(rule, document) for rule in self.some)
@@ -244,7 +252,7 @@ def glob_fuel(rule: Rule, document: Value) -> int:
 
 
 def parse_filter(value: Value, field: str) -> Filter:
-    """Returns the filter of a document; raises InvalidField that names the place."""
+    """Parse a filter: a list of rules, or a map with ``all`` and ``any``. Raises InvalidField with the field's path."""
     if isinstance(value, list):
         return Filter(every=_rules(value, field))
     group = take_map(value, field, needed=(), optional=("all", "any"))
@@ -275,7 +283,7 @@ def _rule(value: Value, field: str) -> Rule:
 
 
 def _pointer(value: Value, field: str) -> tuple[str, ...]:
-    """Returns the reference tokens of a JSON pointer (RFC 6901)."""
+    """Parse a JSON Pointer (RFC 6901) into its unescaped reference tokens."""
     pointer = take_text(value, field, most=MAX_POINTER_LENGTH)
     if pointer == "":
         return ()
@@ -292,6 +300,7 @@ def _is_token(token: str) -> bool:
 
 
 def _follow(document: Value, path: tuple[str, ...]) -> Any:
+    """Return the value at a path in a document, or ``_MISSING`` if there is none."""
     found: Any = document
     for token in path:
         if isinstance(found, dict) and token in found:

@@ -26,28 +26,30 @@ from agentworld_core.world.tree import Tree
 ANY = "*"
 _TABLES_KEPT = 16
 _BY_NAME = (STEP_BEAT, MODULE_STATE_UPDATED, MODULE_ROWS_CHANGED, MODULE_CALL_FAILED, POLICY_DECIDED, RULE_DECIDED)
-"""What ``*`` does not cover.
+"""Event kinds that a subscription to ``*`` does not match.
 
-Beats make blocks in a world where nobody acts, which a module that listens to everything does not ask for. And two such
-modules would answer each other's reports.
+A subscription to beats makes an idle world produce blocks, which the author of a catch-all does not expect. The other
+kinds report on module calls, so two catch-all modules would keep triggering each other.
 """
 
+# Modules, each with the filters of its matching subscriptions.
 Called = tuple[tuple[ModuleManifest, tuple[Filter, ...]], ...]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ModuleTable:
-    """The active modules in order of their ids, and the patterns of the kinds of action that they take."""
+    """The active modules in order of their ids, and the patterns of the action kinds that they subscribe to."""
 
     modules: tuple[ModuleManifest, ...]
     action_kinds: tuple[str, ...]
-    #: for each stage, the positions of a module and of its subscription
+    #: for each stage, an index from kind patterns to (module index, subscription index)
     subscriptions: Mapping[str, KindIndex[tuple[int, int]]]
 
     def called_for(self, stage: str, kinds: Sequence[str]) -> Called:
-        """Returns the modules that subscribe to one of these kinds at a stage, with filters of which one must pass.
+        """Return the modules that subscribe to any of these kinds at a stage, each with its filters.
 
-        There are none where a subscription takes all.
+        A module is called if any of its filters matches. Its filters are empty if it has a subscription without a
+        filter.
         """
         index, catch_all = self.subscriptions[stage], kinds[0] not in _BY_NAME
         positions = {position for kind in kinds for position in index.find(kind, include_catch_all=catch_all)}
@@ -59,18 +61,21 @@ class ModuleTable:
         return tuple(called)
 
     def handles(self, action_kind: str) -> bool:
-        """True when modules take actions of this kind, whether the kernel has a rule for them or not."""
+        """Return whether a module subscribes to this action kind by name or by prefix; ``*`` does not count.
+
+        The kind may be built in or custom.
+        """
         return _handles(self, action_kind)
 
 
-@lru_cache(maxsize=1024)  # asked for each action
+@lru_cache(maxsize=1024)  # called for every action
 def _handles(table: ModuleTable, kind: str) -> bool:
     return any(table.subscriptions[stage].find(kind, include_catch_all=False) for stage in ACTION_STAGES)
 
 
-@lru_cache(maxsize=2)  # a step asks several times
+@lru_cache(maxsize=2)  # called several times in each step
 def open_table(tree: Tree) -> ModuleTable | None:
-    """Returns the modules that are active in a state, or None when there are none."""
+    """Return the table of the active modules of a state, or None if no module is active."""
     found = []
     for key, data in tree.items(ActiveRecord.key("")):
         module_id = key.decode().partition("/")[2]
@@ -82,17 +87,17 @@ def open_table(tree: Tree) -> ModuleTable | None:
 
 
 def last_beat(tree: Tree) -> BeatRecord | None:
-    """Returns the last beat; None where no other follows it, because no active module asks for beats."""
+    """Return the record of the last beat, or None if the world has no beats or no active module subscribes to them."""
     table = open_table(tree)
     return BeatRecord.read(tree) if table is not None and table.called_for(POST_EVENT, (STEP_BEAT,)) else None
 
 
 @lru_cache(maxsize=_TABLES_KEPT)
 def _table(records: tuple[bytes, ...]) -> ModuleTable:
-    """Returns the table of these registry records; read once for as long as the same modules are active."""
+    """Build the table from encoded registry records. The cache reuses it while the same modules are active."""
     modules = [parse_manifest(RegistryRecord.decode(record).manifest) for record in records]
     subscriptions = [item for module in modules for item in module.subscriptions if item.stage in ACTION_STAGES]
-    # A subscription to ``*`` covers the events that there are, and makes no new kinds.
+    # A subscription to ``*`` matches the existing action kinds, but does not introduce custom ones.
     patterns = {pattern for item in subscriptions for pattern in item.kinds if pattern != ANY}
     indexes = {stage: _index_subscriptions(modules, stage) for stage in (*ACTION_STAGES, POST_EVENT)}
     return ModuleTable(tuple(modules), tuple(sorted(patterns)), indexes)

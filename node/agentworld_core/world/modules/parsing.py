@@ -1,6 +1,7 @@
-"""Documents of modules: typed reading, and patches of the world's manifest.
+"""Validators for the fields of module and governance documents, and patches of the world's manifest.
 
-Messages become part of the ledger, so they are this module's own and the same everywhere.
+Each ``expect_*`` function returns its value if it is valid, and otherwise raises InvalidField for the path ``field``.
+The error messages are hashed into blocks, so they never come from a library and must not change.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ MAX_PATTERN_LENGTH = 65
 
 
 def read_json(text: str | bytes, field: str) -> Value:
-    """Returns the document that a JSON text holds; raises InvalidField for anything that has no place in one.
+    """Parse JSON text into a value that has a deterministic encoding.
 
-    That is: fractions, exponents, keys that occur twice, numbers beyond 64 bits, and what JSON itself does not allow.
+    Raises InvalidField for invalid JSON, fractions, exponents, duplicate keys, and integers beyond 64 bits.
     """
     value: Value = parse_json(text, field=field)
     try:
@@ -36,10 +37,10 @@ def read_json(text: str | bytes, field: str) -> Value:
 
 
 def check_size(document: Value, field: str, most: int) -> None:
-    """Raises InvalidField for a document that is nested too deep to be written, TooLarge beyond ``most`` bytes.
+    """Raise TooLarge if a document's encoding exceeds ``max_bytes``, and InvalidField if it is nested too deeply.
 
-    It has the maps around it that it will have in an event or in the state: what cannot be written must not be
-    accepted.
+    Callers wrap the document in as many maps as it will have around it in an event or in the state. Otherwise the
+    kernel could accept a value that it cannot encode later.
     """
     try:
         size = len(encode_value(document))
@@ -50,7 +51,7 @@ def check_size(document: Value, field: str, most: int) -> None:
 
 
 def take_map(value: Value, field: str, *, needed: Collection[str], optional: Collection[str] = ()) -> dict[str, Any]:
-    """Returns the map when it has all needed fields and none beside the optional ones; raises InvalidField."""
+    """Return the value if it is a map with all required keys and no unknown keys. Raises InvalidField otherwise."""
     if not isinstance(value, dict):
         raise InvalidField("must be a map", field=field)
     for name in needed:
@@ -64,49 +65,52 @@ def take_map(value: Value, field: str, *, needed: Collection[str], optional: Col
 
 
 def take_list(value: Value, field: str, *, most: int, least: int = 0) -> list[Any]:
-    """Returns the list when it has ``least`` to ``most`` items; raises InvalidField."""
+    """Return the value if it is a list of ``minimum`` to ``maximum`` items. Raises InvalidField otherwise."""
     if not isinstance(value, list) or not least <= len(value) <= most:
         raise InvalidField(f"must be a list of {least} to {most} items", field=field)
     return value
 
 
 def take_text(value: Value, field: str, *, most: int, least: int = 0) -> str:
-    """Returns the text when it has ``least`` to ``most`` characters; raises InvalidField."""
+    """Return the value if it is a string of ``minimum`` to ``maximum`` characters. Raises InvalidField otherwise."""
     if not isinstance(value, str) or not least <= len(value) <= most:
         raise InvalidField(f"must be text of {least} to {most} characters", field=field)
     return value
 
 
 def take_number(value: Value, field: str, *, most: int, least: int = 0) -> int:
-    """Returns the whole number from ``least`` to ``most``; raises InvalidField."""
+    """Return the value if it is an integer from ``minimum`` to ``maximum``. Raises InvalidField otherwise."""
     if type(value) is not int or not least <= value <= most:
         raise InvalidField(f"must be a whole number from {least} to {most}", field=field)
     return value
 
 
 def take_choice(value: Value, field: str, choices: Collection[str]) -> str:
-    """Returns the text when it is one of the choices; raises InvalidField."""
+    """Return the value if it is one of the given strings. Raises InvalidField otherwise."""
     if not isinstance(value, str) or value not in choices:
         raise InvalidField(f"must be one of {', '.join(sorted(choices))}", field=field)
     return value
 
 
 def take_id(value: Value, field: str) -> str:
-    """Returns the id; raises InvalidField."""
+    """Return the value if it is a valid id, such as that of an agent or a module. Raises InvalidField otherwise."""
     if not is_id(value):
         raise InvalidField("must be an id (1 to 63 of a-z 0-9 -)", field=field)
     return str(value)
 
 
 def take_hash(value: Value, field: str) -> str:
-    """Returns the content id; raises InvalidField."""
+    """Return the value if it is a content id (64 lowercase hex digits). Raises InvalidField otherwise."""
     if not is_hash(value):
         raise InvalidField("must be a content id (64 lower-case hex digits)", field=field)
     return str(value)
 
 
 def take_version(value: Value, field: str) -> str:
-    """Returns the version; raises InvalidField unless it is 1 to 32 of letters, digits and ``. + -``."""
+    """Return the value if it is a module version: 1 to 32 letters, digits or ``.
+
+    + -``. Raises InvalidField otherwise.
+    """
     version = take_text(value, field, most=MAX_VERSION_LENGTH, least=1)
     if not _VERSION_CHARACTERS.issuperset(version):
         raise InvalidField("must be letters, digits and . + -", field=field)
@@ -114,7 +118,7 @@ def take_version(value: Value, field: str) -> str:
 
 
 def take_export(value: Value, field: str) -> str:
-    """Returns the name of an export; raises InvalidField unless it is 1 to 64 of letters, digits and ``_``."""
+    """Return the value if it is an export name: 1 to 64 letters, digits or ``_``. Raises InvalidField otherwise."""
     name = take_text(value, field, most=64, least=1)
     if not _NAME_CHARACTERS.issuperset(name):
         raise InvalidField("must be letters, digits and _", field=field)
@@ -122,7 +126,10 @@ def take_export(value: Value, field: str) -> str:
 
 
 def take_pattern(value: Value, field: str) -> str:
-    """Returns a pattern for kinds: ``*``, a kind, or the beginning of kinds followed by ``*``; raises InvalidField."""
+    """Return the value if it is a kind pattern: a kind, a prefix followed by ``*``, or ``*`` alone.
+
+    Raises InvalidField otherwise.
+    """
     pattern = take_text(value, field, most=MAX_PATTERN_LENGTH, least=1)
     if not _KIND_CHARACTERS.issuperset(pattern.removesuffix("*")):
         raise InvalidField("must be a kind, the beginning of kinds followed by *, or *", field=field)
@@ -130,14 +137,16 @@ def take_pattern(value: Value, field: str) -> str:
 
 
 def kind_matches(pattern: str, kind: str) -> bool:
-    """True when a pattern of ``take_pattern`` names the kind."""
+    """Return whether an action or event kind matches a pattern, which is an exact kind or a prefix followed by
+    ``*``.
+    """
     return kind.startswith(pattern[:-1]) if pattern.endswith("*") else kind == pattern
 
 
-# Patches of the world's manifest: set and remove by path.
+# A patch of the world's manifest is a list of ``set`` and ``remove`` operations.
 #
-# A path is a list of keys into maps. ``set`` makes the maps on its way; ``set`` on the empty path replaces everything;
-# ``remove`` of what is not there is an error.
+# A path is a list of keys into nested maps. ``set`` creates missing maps along its path, and replaces the whole content
+# if the path is empty. ``remove`` fails if the path does not exist.
 
 MAX_OPERATIONS = 64
 MAX_PATH = 8
@@ -150,7 +159,7 @@ Content = dict[str, Value]
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """Sets the value at a path, or removes it when ``remove`` is true."""
+    """One patch operation: set the value at a path, or delete the path if ``remove`` is true."""
 
     path: tuple[str, ...]
     value: Value = None
@@ -158,7 +167,7 @@ class Operation:
 
 
 def parse_patch(value: Value, field: str) -> tuple[Operation, ...]:
-    """Returns the operations of a patch document; raises InvalidField that names the place."""
+    """Parse a manifest patch into its operations. Raises InvalidField with the path of the invalid field."""
     items = take_list(value, field, most=MAX_OPERATIONS)
     return tuple(_operation(item, f"{field}[{index}]") for index, item in enumerate(items))
 
@@ -180,7 +189,11 @@ def _path(value: Value, field: str) -> tuple[str, ...]:
 
 
 def apply_patch(content: Content, operations: Sequence[Operation], field: str = "patch") -> Content:
-    """Returns the content after the operations; raises InvalidField for a misfit, or a result too large."""
+    """Return a patched copy of the content of a world's manifest.
+
+    Raises InvalidField if an operation cannot be applied, or if the result is too large, is nested too deeply, or uses
+    the reserved key.
+    """
     for index, operation in enumerate(operations):
         changed = _changed(content, operation, f"{field}[{index}]")
         if not isinstance(changed, dict):
@@ -189,7 +202,8 @@ def apply_patch(content: Content, operations: Sequence[Operation], field: str = 
     if RESERVED_KEY in content:
         raise InvalidField(f"{RESERVED_KEY} is reserved for the changes of modules", field=field)
     try:
-        # Two maps around it, as in the event that carries it: what cannot be written must not be accepted.
+        # The event that carries the content wraps it in two maps. We must not accept content whose event cannot be
+        # encoded.
         size = len(encode_value({"payload": {"content": content}}))
     except MalformedEncoding as error:
         raise InvalidField("the content would be nested too deep", field=field) from error
@@ -199,6 +213,9 @@ def apply_patch(content: Content, operations: Sequence[Operation], field: str = 
 
 
 def _changed(found: Any, operation: Operation, field: str, depth: int = 0) -> Any:
+    """Return a copy of ``node`` with the operation applied, where ``node`` is ``depth`` keys down the operation's
+    path.
+    """
     if depth == len(operation.path):
         if operation.remove:
             raise InvalidField("the empty path cannot be removed", field=field)

@@ -1,4 +1,4 @@
-"""Routing within one step: the modules that an action or event is sent to, and the actions that follow."""
+"""Find the modules that subscribe to an action or event, and look ahead at the later actions of a step."""
 
 from __future__ import annotations
 

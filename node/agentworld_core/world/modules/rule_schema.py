@@ -1,6 +1,6 @@
-"""What the signature of a rule says of its actions, as JSON Schema (docs/rules.md).
+"""Derive the JSON Schema of an action's payload from the signature of its Python rule (docs/rules.md).
 
-It is read from the source, since the interpreter of rules has no annotations.
+The signature is read from the syntax tree, because the interpreter that runs the rules does not keep annotations.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ _NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}
 _LIMITS = {name: limits for name, (_, _, *limits, _, _) in TYPES.items() if all(limits)}
 _TYPES_THERE_ARE = 'use int, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "what for"]'
 _GIVEN = 2
-"""Every rule for actions is called with the state and the action; what follows are fields."""
+"""An action rule's first two parameters are the state and the action. The remaining parameters are payload fields."""
 
 
 def refused(name: str, line: int, what: str, remedy: str) -> InvalidField:
-    """Returns the error for a line of a script."""
+    """Build an InvalidField error that points to a line of the script ``name``."""
     return InvalidField(f'File "{name}", line {line}: {what}', remedy=remedy)
 
 
 def rules_for_actions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, ast.Call]]:
-    """Yields the functions with ``@on(…)``, each with this call."""
+    """Yield each function that is decorated with ``@on(...)``, together with that decorator call."""
     for rule in ast.walk(tree):
         if isinstance(rule, ast.FunctionDef):
             for call in rule.decorator_list:
@@ -36,7 +36,10 @@ def rules_for_actions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, ast.Call
 
 
 def parameters_in(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None]]:
-    """Returns value and annotation of each name in capitals that gets a value outside of functions, in their order."""
+    """Return the parameters of a script, which are its top-level uppercase constants, in source order.
+
+    Each name maps to the syntax nodes of its first value and of its annotation, which may be None.
+    """
     found: dict[str, tuple[ast.expr, ast.expr | None]] = {}
     for line in tree.body:
         match line:
@@ -47,7 +50,10 @@ def parameters_in(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None
 
 
 class Signatures:
-    """The signatures of a script, whose types and limits may have names: ``Price = Annotated[int, range(1, MOST)]``."""
+    """A converter from the type annotations of one script to JSON Schema.
+
+    It resolves the script's top-level aliases and constants, as in ``Price = Annotated[int, range(1, MAX_PRICE)]``.
+    """
 
     def __init__(self, name: str, tree: ast.Module) -> None:
         self._name = name
@@ -60,7 +66,10 @@ class Signatures:
         }
 
     def payload(self, rule: ast.FunctionDef) -> dict[str, Any] | None:
-        """Returns the schema of the payload that a rule takes; None where no parameter says that it is a field."""
+        """Return the JSON Schema of the payload that a rule accepts, or None if the rule has no annotated fields.
+
+        Raises InvalidField if the signature cannot describe a payload.
+        """
         takes = rule.args
         plain = [*takes.posonlyargs, *takes.args]
         defaults = dict(zip([one.arg for one in reversed(plain)], reversed(takes.defaults), strict=False))
@@ -92,7 +101,7 @@ class Signatures:
         }
 
     def schema(self, annotation: ast.expr) -> dict[str, Any]:
-        """Returns the schema of an annotation, an empty one for a type that no payload has."""
+        """Return the JSON Schema of an annotation, or an empty schema if payloads do not support the type."""
         try:
             return self._type(annotation)
         except (ValueError, TypeError, SyntaxError, RecursionError):
@@ -104,7 +113,7 @@ class Signatures:
             schema = self._type(field.annotation) | ({"default": self._value(default)} if default else {})
             is_right = default is None or fits(schema, schema["default"])
             if is_right:
-                read_json(json.dumps(schema), "default")  # or InvalidField for what no payload has
+                read_json(json.dumps(schema), "default")  # raises InvalidField for a value that payloads cannot hold
         except (InvalidField, ValueError, TypeError, SyntaxError, RecursionError) as error:
             raise refused(self._name, field.lineno, f"{field.arg}: {error}", _TYPES_THERE_ARE) from None
         if not is_right:
@@ -113,7 +122,7 @@ class Signatures:
         return schema
 
     def _type(self, said: ast.expr) -> dict[str, Any]:
-        """Returns the schema of an annotation; raises ValueError or TypeError for what no payload has."""
+        """Convert an annotation to JSON Schema. Raises ValueError or TypeError if payloads do not support the type."""
         if isinstance(said, ast.Constant) and isinstance(said.value, str):
             said = ast.parse(said.value, mode="eval").body
         if isinstance(said, ast.Name) and said.id in self._named:
@@ -144,7 +153,7 @@ class Signatures:
         return schema
 
     def _limit(self, said: ast.expr, schema: dict[str, Any]) -> dict[str, Any]:
-        """Returns what a part of ``Annotated`` adds: a range, or the sentence that says what the field is for."""
+        """Return the schema keywords for one metadata item of ``Annotated``: a ``range`` or a description string."""
         if not isinstance(said, ast.Call) or ast.unparse(said.func) != "range":
             if not isinstance(about := self._value(said), str):
                 raise ValueError(f"{ast.unparse(said)} is neither a range nor a sentence")
@@ -157,7 +166,7 @@ class Signatures:
         return dict(zip(_LIMITS[kind], (limits[0], limits[-1]), strict=True))
 
     def _value(self, said: ast.expr) -> Any:
-        """Returns a value that is written out, or has a name, or is the sum or difference of two."""
+        """Evaluate a literal, a top-level constant, or a sum or difference of these. Raises ValueError otherwise."""
         if isinstance(said, ast.Name) and said.id in self._named:
             return self._value(self._named[said.id])
         if isinstance(said, ast.BinOp) and isinstance(said.op, ast.Add | ast.Sub):

@@ -16,26 +16,29 @@ from agentworld_core.world.modules.sandbox import EarlyAnswer
 from agentworld_core.world.modules.state_reader import Reader
 
 MOST = 128
-"""How many calls are made in a row: so many outputs wait at most."""
+"""The maximum number of calls in one speculative run, which also limits the number of stored outputs."""
 _SEARCHED_PER_CALL = 8
 
 
 class CallsInARow:
-    """The speculative results of one module that wait for their turn.
+    """The speculative results of one module for actions that the kernel has not reached yet.
 
-    ``world`` is the current state, or None if modules cannot read it. The number of calls in a row depends on how many
-    of the last ones were used.
+    ``world`` reads the current state, and is None if modules cannot read it. The length of a speculative run adapts to
+    how many results of the previous run were used.
     """
 
     def __init__(self, world: Reader | None):
         self._world = world
-        self._waiting: list[tuple[Trigger, EarlyAnswer]] = []  # the next one last
+        self._waiting: list[tuple[Trigger, EarlyAnswer]] = []  # in reverse order, so that pop() returns the next one
         self._size, self._used = 8, 0
         self._alone: set[tuple[str, ...]] = set()
-        """Kinds of actions that get calls of their own in this step, because a call failed or a scan was outdated."""
+        """Action kinds that are not speculated on in this step, because a call failed or a scan was outdated."""
 
     def take(self, action: Trigger, state: bytes) -> EarlyAnswer | None:
-        """Return the waiting result for an action in this state, or None if there is no valid one."""
+        """Return the speculative result for an action and module state, or None if there is no valid one.
+
+        A mismatch discards all stored results, because each builds on the previous one.
+        """
         if not self._waiting or action.kinds in self._alone:
             return None
         expected, answer = self._waiting.pop()
@@ -47,7 +50,7 @@ class CallsInARow:
         return None
 
     def _check_reads(self, action: Trigger, answer: EarlyAnswer) -> bool:
-        """Return whether the reads and scans of a call would get the same answers now."""
+        """Return whether the reads and scans of a speculative call would return the same data now."""
         if answer.read is None:
             return True
         root = None if self._world is None else self._world.native_root()
@@ -69,7 +72,7 @@ class CallsInARow:
         """
         if action.kinds in self._alone:
             return None
-        # Without a limit, each action could search the rest of the block and find only kinds that are called alone.
+        # Without a limit, each action could search the rest of the block and find only excluded kinds.
         nearby = islice(following, _SEARCHED_PER_CALL * self._size)
         others = (other for other in nearby if other.kinds not in self._alone)
         actions = [action, *islice(others, self._size - 1)]

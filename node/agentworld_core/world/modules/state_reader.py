@@ -1,4 +1,4 @@
-"""What a module reads of the world while it runs: the state under its documented keys, as the step has left it."""
+"""Read-only access to the world state for running modules, including the changes of the current step."""
 
 from __future__ import annotations
 
@@ -16,17 +16,18 @@ READABLE: dict[str, type[Record]] = {
     "resource": ResourceRecord,
     "near": NearRecord,
 }
-"""By the first word of their keys. All else is the bookkeeping of the kernel, which may change.
+"""The record classes that modules may read, by the first segment of their keys.
 
-``native/src/reading.rs`` has the same list, and answers the reads and scans of speculative calls as ``Reader`` does.
+All other records are internal to the kernel and may change. ``native/src/reading.rs`` has the same list, and answers
+the reads and scans of speculative calls as ``StateReader`` does.
 """
 
 _WITH_TWO_NAMES = frozenset([word for word, kind in READABLE.items() if kind.KEY.count("{}") == 2])
-_KEY_BYTES = 9  # what the lengths of a key and a value take at most
+_KEY_BYTES = 9  # upper bound for the CBOR headers of one key and its value
 
 
 class Reader:
-    """The readable part of a state that is being changed; ``used`` says that a call has read of it."""
+    """The view of a state draft that modules may read. Every read or scan sets ``used`` to true."""
 
     __slots__ = ("_draft", "_objects", "used")
 
@@ -42,14 +43,15 @@ class Reader:
         return self._draft.tree_with(READABLE.values()).native_root
 
     def read(self, key: bytes) -> bytes | None:
-        """Returns the encoded value of a key, None where there is none that modules may read."""
+        """Return the encoded value of a state key, or None if the key is absent or modules may not read it."""
         self.used = True
         try:
             word, name, *rest = key.decode().split("/", 2)
-        except ValueError:  # also for what is no text
+        except ValueError:  # too few segments, or not UTF-8
             return None
         kind = READABLE.get(word)
-        # The draft keeps what it finds by the names: agent/bob/ would stand for bob in all that follows.
+        # The number of segments must fit the record class. The draft caches by names, so a read of ``agent/bob/`` would
+        # otherwise be cached as the record of ``agent/bob`` for the rest of the step.
         if kind is None or bool(rest) != (word in _WITH_TWO_NAMES):
             return None
         if kind is ObjectRecord and (changed := self._draft.changed.get((kind, name, ""))) is not None:
@@ -64,9 +66,11 @@ class Reader:
         return cached[1]
 
     def scan(self, start: bytes, end: bytes, room: int) -> tuple[bytes, int]:
-        """Returns the encoded list of keys from one on up to another, each with its encoded value, and how many.
+        """Return one page of the entries with ``start <= key < end``, and the number of entries in it.
 
-        Where ``start`` comes after ``end``, it has the keys below it down to ``end``, in this order.
+        The page is a CBOR list of alternating keys and encoded values, of at most ``room`` bytes unless it has only one
+        entry. A final ``true`` means that the range has more entries. If ``start > end``, the page has the entries with
+        ``end <= key < start`` in descending order.
         """
         self.used = True
         reverse = start > end
@@ -77,7 +81,7 @@ class Reader:
         found: list[str | bytes | bool] = []
         if kind is None:
             return cbor2.dumps(found), 0
-        end = min(end, word + b"0")  # 0 follows /
+        end = min(end, word + b"0")  # stay within the prefix: "0" follows "/" in ASCII
         tree = self._draft.tree_with((kind,))
         if tree.native_root is not None and (page := tree.native_root.page(start, end, reverse, room)) is not None:
             return page

@@ -1,6 +1,7 @@
-"""State records of modules, governance and effects.
+"""State records of modules, governance and effects, and the signed receipts of effects.
 
-A world in which none of this was ever used holds none of their keys.
+A world that has never used these features has none of these keys. The first line of each record's docstring is copied
+to docs/events.md.
 """
 
 from __future__ import annotations
@@ -42,9 +43,10 @@ MAX_RESOURCE_KIND = 32
 
 @dataclass(frozen=True, slots=True)
 class ArtifactRecord(Record):
-    """Of ``count`` pieces ``received`` have come, ``size`` bytes; ``uses`` versions of modules need it.
+    """The upload progress of module code (``received`` of ``count`` pieces, ``size`` bytes), and its reference count.
 
-    By the rules 0 these are all registered ones; by the rules 1 those in force, and each that was before one of them.
+    ``uses`` counts the module versions that need the artifact. In protocol version 0 these are all registered versions.
+    From version 1 on they are the active versions and their rollback targets.
     """
 
     KEY = "artifact/{}"
@@ -55,13 +57,13 @@ class ArtifactRecord(Record):
 
     @property
     def complete(self) -> bool:
-        """True when all pieces have come, and so the content id has been checked."""
+        """Whether all pieces have been uploaded, which implies that the hash has been verified."""
         return self.received == self.count
 
 
 @dataclass(frozen=True, slots=True)
 class ArtifactPiece(Record):
-    """One piece of an artifact."""
+    """One piece of uploaded module code, by artifact hash and index."""
 
     KEY = "artifact/{}/{:04d}"
     data: bytes
@@ -69,7 +71,7 @@ class ArtifactPiece(Record):
 
 @dataclass(frozen=True, slots=True)
 class ArtifactTotal(Record):
-    """How many bytes of artifacts the state holds."""
+    """The total size of all module code in the state, in bytes."""
 
     KEY = "artifacts"
     size: int = 0
@@ -77,7 +79,7 @@ class ArtifactTotal(Record):
 
 @dataclass(frozen=True, slots=True)
 class UnusedArtifacts(Record):
-    """The artifacts that no version needs, by the rules 1: the first of them makes room for others first."""
+    """The artifacts that no module version needs, in the order of their eviction; from protocol version 1 on."""
 
     KEY = "artifacts/unused"
     artifacts: list[Value] = dataclasses.field(default_factory=list)
@@ -85,7 +87,7 @@ class UnusedArtifacts(Record):
 
 @dataclass(frozen=True, slots=True)
 class RegistryRecord(Record):
-    """A registered manifest, as it was given."""
+    """A registered module version: its manifest as submitted, and the tick and proposal that registered it."""
 
     KEY = "module/{}@{}"
     manifest: dict[str, Value]
@@ -95,7 +97,7 @@ class RegistryRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class ActiveRecord(Record):
-    """The version of a module that is in force."""
+    """The active version of a module."""
 
     KEY = "active/{}"
     version: str
@@ -103,7 +105,7 @@ class ActiveRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class ModuleStateRecord(Record):
-    """What a reducer keeps between calls."""
+    """The state that a reducer module keeps between calls."""
 
     KEY = "modstate/{}"
     state: bytes
@@ -111,24 +113,24 @@ class ModuleStateRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class RowRecord(Record):
-    """A row that a module keeps, under its table and key: any data, as it is encoded."""
+    """A row that a module stores, by module, table and key; it can hold any value."""
 
     KEY = "row/{}/{}"
     data: bytes
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Returns the row."""
+        """Wrap the stored bytes without decoding them."""
         return cls(data)
 
     def encode(self) -> bytes:
-        """Returns the row as it is."""
+        """Return the bytes of the row, which are already encoded."""
         return self.data
 
 
 @dataclass(frozen=True, slots=True)
 class RowCount(Record):
-    """How many rows a table of a module has."""
+    """The number of rows in one table of a module."""
 
     KEY = "rows/{}/{}"
     count: int = 0
@@ -136,7 +138,7 @@ class RowCount(Record):
 
 @dataclass(frozen=True, slots=True)
 class RowTotals(Record):
-    """How many rows a module has in all its tables, and how many have changed since it was put in force."""
+    """The number of rows in all tables of a module, and the number changed since its version was activated."""
 
     KEY = "rowtotal/{}"
     count: int = 0
@@ -145,14 +147,16 @@ class RowTotals(Record):
 
 @dataclass(frozen=True, slots=True)
 class EarlierRow(RowRecord):
-    """What a row was when the module was put in force, null for none: a rollback puts it back."""
+    """The value of a changed row when the module version was activated (null if absent), which a rollback restores."""
 
-    KEY = "was/{}/{}"  # no longer than that of the row, which may be as long as keys can be
+    KEY = "was/{}/{}"  # must not be longer than the row's key, which can have the maximum length
 
 
 @dataclass(frozen=True, slots=True)
 class PreviousRecord(Record):
-    """What a module was until this tick; an empty version was none."""
+    """The rollback target of a module: its version (empty if it was inactive) and state before the change at
+    ``tick``.
+    """
 
     KEY = "previous/{}"
     version: str
@@ -162,7 +166,7 @@ class PreviousRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class ManifestRecord(Record):
-    """The world's manifest, and how many modules are active."""
+    """The world's manifest, which proposals change, and the number of active modules."""
 
     KEY = "manifest"
     version: int = 1
@@ -171,13 +175,13 @@ class ManifestRecord(Record):
 
     @property
     def hash(self) -> str:
-        """The content id of version and content: what a proposal names as its base."""
+        """The hash of the version and the content, which a proposal names as its base."""
         return manifest_hash(self.version, self.content)
 
 
 @dataclass(frozen=True, slots=True)
 class ProposalRecord(Record):
-    """A proposal on top of the manifest ``base``, with its shadow report."""
+    """A proposal with its approvals and its dry-run report; ``base`` is the hash of the manifest that it changes."""
 
     KEY = "proposal/{:020d}"
     state: str
@@ -192,7 +196,7 @@ class ProposalRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class ChangesRecord(Record):
-    """What an open proposal would change; of a closed one only the events tell."""
+    """The change set of an open proposal; after the proposal is closed, it remains only in the events."""
 
     KEY = "proposal/{:020d}/changes"
     changes: dict[str, Value]
@@ -200,7 +204,7 @@ class ChangesRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class ProposalCount(Record):
-    """The number that the next proposal gets, and how many are open."""
+    """The number of the next proposal, and the count of open proposals."""
 
     KEY = "proposals"
     next: int = 1
@@ -209,9 +213,10 @@ class ProposalCount(Record):
 
 @dataclass(frozen=True, slots=True)
 class CapabilityRecord(Record):
-    """A grant for kinds of effects, up to a last tick (0: for ever).
+    """A capability that permits kinds of effects until ``expires_tick`` (0: no expiry).
 
-    ``signers`` are the ids of the keys whose receipts settle effects under it, besides those of governance.
+    ``signers`` are the ids of the keys that may sign receipts for these effects, in addition to the administrators'
+    keys.
     """
 
     KEY = "capability/{}"
@@ -222,7 +227,7 @@ class CapabilityRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class PolicyRecord(Record):
-    """The rules that every effect must pass: the first that names it decides, none denies it."""
+    """The policy rules for effects; the first matching rule decides, and an effect that matches none is denied."""
 
     KEY = "policies"
     rules: list[Value] = dataclasses.field(default_factory=list)
@@ -230,7 +235,7 @@ class PolicyRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class ResourceRecord(Record):
-    """How much of a resource an agent has."""
+    """An agent's balance of one resource."""
 
     KEY = "resource/{}/{}"
     amount: int = 0
@@ -238,9 +243,10 @@ class ResourceRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class EffectRecord(Record):
-    """An effect that waits for its receipt, since a tick.
+    """A pending effect, which was queued at ``tick`` and waits for its receipt.
 
-    The parameters are in the event ``effect.queued`` of that tick. After ``expires_tick`` (0: never) no receipt counts.
+    Its parameters are in the ``effect.queued`` event of that tick. No receipt is accepted after ``expires_tick``,
+    unless that is 0.
     """
 
     KEY = "effect/{:020d}"
@@ -255,7 +261,7 @@ class EffectRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class EffectDue(Record):
-    """The number of an effect, under the tick after which it expires."""
+    """An entry in the index of pending effects, by expiry tick and effect number."""
 
     KEY = "effect-due/{:020d}/{:020d}"
     intent: int
@@ -263,7 +269,7 @@ class EffectDue(Record):
 
 @dataclass(frozen=True, slots=True)
 class EffectCount(Record):
-    """The number that the next intent gets, and how many wait for their receipt."""
+    """The number of the next effect, and the count of pending effects."""
 
     KEY = "effects"
     next: int = 1
@@ -271,19 +277,19 @@ class EffectCount(Record):
 
 
 def manifest_hash(version: int, content: dict[str, Value]) -> str:
-    """Returns the content id of a manifest."""
+    """Return the hash of a world manifest with this version and content."""
     return content_id(encode_value({"version": version, "content": content}))
 
 
 def read_manifest(tree: Tree) -> ManifestRecord:
-    """Returns the world's manifest; that of a world without one has version 1 and no content."""
+    """Return the world's manifest, or an empty manifest with version 1 if the state has none."""
     return ManifestRecord.read(tree) or ManifestRecord()
 
 
-# Effect receipts, signed by the executor of the effect.
+# Effect receipts are signed by the worker that performed the effect.
 #
-# It repeats what the effect is (kind, hash of the parameters, last tick), so that by itself it says what its signer
-# claims to have done, and so that it cannot be taken for a receipt of anything else.
+# A receipt repeats the effect's kind, parameter hash and expiry tick. It therefore states by itself what the signer
+# claims to have done, and cannot be reused for another effect.
 
 DONE = "done"
 FAILED = "failed"
@@ -295,29 +301,29 @@ MAX_COST_CENTS = 2**53 - 1
 
 @message(50, "effect_receipt")
 class EffectReceipt:
-    """What became of an effect, signed by who carried it out; it names the effect's kind, parameters and last tick."""
+    """The outcome of an effect, signed by the worker that performed it."""
 
     world_id: Id
     intent: U64  #: number of the effect
-    kind: Kind  #: its kind
+    kind: Kind  #: kind of the effect
     params_hash: Hash  #: content id of its parameters
-    expires_tick: U64  #: its last tick, 0 for none
+    expires_tick: U64  #: its expiry tick, 0 for none
     status: ShortText  #: done or failed
-    result: Value  #: what came of it, for the module
-    cost_cents: U64 | None  #: what it cost, if that is known
+    result: Value  #: the result for the module
+    cost_cents: U64 | None  #: cost of the effect, if known
     public_key: PublicKey
     signature: Signature
 
 
 def params_hash_of(params: Value) -> str:
-    """Returns the content id of the parameters of an effect, which its receipt names."""
+    """Return the hash of an effect's parameters, which its receipt must repeat."""
     return content_id(encode_value(params))
 
 
 def make_receipt(
     effect: EffectRecord, *, world_id: str, intent: int, status: str, result: Value, cost_cents: int | None = None
 ) -> EffectReceipt:
-    """Returns a receipt that still has to be signed (``sign_receipt``)."""
+    """Build an unsigned receipt for the pending effect with the number ``intent``, to be passed to ``sign_receipt``."""
     return EffectReceipt(
         world_id=world_id,
         intent=intent,
@@ -333,21 +339,24 @@ def make_receipt(
 
 
 def sign_receipt(receipt: EffectReceipt, signer: Signer) -> bytes:
-    """Returns the signed receipt as the action ``effect.settle`` carries it; raises what ``parse_receipt`` raises."""
+    """Sign a receipt and encode it for an ``effect.settle`` action.
+
+    Raises InvalidField or TooLarge if the kernel would not accept its form.
+    """
     data = encode(sign(receipt, signer))
     parse_receipt(data)
     return data
 
 
 def receipt_id(receipt: EffectReceipt) -> str:
-    """Returns the content id of a signed receipt."""
+    """Return the hash of a signed receipt, which identifies it in the ``effect.settled`` event."""
     return content_id(encode(receipt))
 
 
 def parse_receipt(data: Value, field: str = "receipt") -> EffectReceipt:
-    """Returns the receipt of these bytes, whose signature is not looked at yet.
+    """Decode and validate an effect receipt, without verifying its signature.
 
-    Raises InvalidField for what is no receipt, TooLarge beyond ``MAX_RESULT_BYTES`` of result.
+    Raises InvalidField if the data is not a valid receipt, and TooLarge if its result exceeds ``MAX_RESULT_BYTES``.
     """
     if not isinstance(data, bytes):
         raise InvalidField("must be the bytes of an effect_receipt", field=field)
@@ -356,7 +365,7 @@ def parse_receipt(data: Value, field: str = "receipt") -> EffectReceipt:
     try:
         found = decode(EffectReceipt, data, limit=MAX_RECEIPT_BYTES)
     except AgentWorldError as error:
-        # The text becomes part of the ledger, so it must not be that of a library.
+        # The message is hashed into blocks, so it must not include the text of a library's exception.
         raise InvalidField("is not the encoding of an effect_receipt", field=field) from error
     if found.status not in STATUSES:
         raise InvalidField(f"must be {' or '.join(STATUSES)}", field=f"{field}.status")
