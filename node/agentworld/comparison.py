@@ -17,7 +17,7 @@ from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDUCER, SYSTEM_LIMITS, ModuleManifest
 from agentworld_core.world.modules.output import ACTION, Trigger, parse_output
 from agentworld_core.world.modules.sandbox import CallFailed
-from agentworld_core.world.modules.state_reader import Reader
+from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import RULES
 
 _RULES = ModuleManifest(
@@ -28,7 +28,7 @@ _RULES = ModuleManifest(
 
 
 def in_both(
-    rule: Callable[..., Any], given: dict[str, Any], world: Reader, here: Callable[[], dict[str, Any]]
+    rule: Callable[..., Any], given: dict[str, Any], world: StateReader, here: Callable[[], dict[str, Any]]
 ) -> dict[str, Any]:
     """Returns what ``here`` does, or raises it; raises AssertionError where a world does something else.
 
@@ -79,7 +79,7 @@ class _Module:
         codes = [_code_of(function) for _, function in listened.get(kind, [])]
         return codes.index(_code_of(rule)) if _code_of(rule) in codes else None
 
-    def call(self, given: dict[str, Any], world: Reader) -> dict[str, Any]:
+    def call(self, given: dict[str, Any], world: StateReader) -> dict[str, Any]:
         """Answers the decoded input of a call by its decoded output; raises CallFailed."""
         data = {name: part if name == "ctx" else encode_value(part) for name, part in given.items()}
         encoded = self._scripts.call(self._memory, encode_value(data), world).output
@@ -91,7 +91,7 @@ class _Module:
         output: Any = decode_value(encoded)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 
-    def call_here(self, given: dict[str, Any], world: Reader) -> dict[str, Any]:
+    def call_here(self, given: dict[str, Any], world: StateReader) -> dict[str, Any]:
         """Answers the same by this interpreter."""
         with reading(world):
             return self._native.call(given)

@@ -13,7 +13,7 @@ from agentworld_client.util.extras import how_to_install
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import MAX_GENESIS_MODULE_BYTES, GenesisModule, genesis_module
-from agentworld_core.world.modules.description import SUFFIX, described
+from agentworld_core.world.modules.description import SUFFIX, embed_description
 from agentworld_core.world.modules.genesis_modules import check_module
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
@@ -50,7 +50,7 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
     module = genesis_module(whole, code)
     check_module(module, str(path))
     if (said := path.with_suffix(SUFFIX)).exists():
-        code, whole = described(code, whole, _read(said), file=said.name)
+        code, whole = embed_description(code, whole, _read(said), file=said.name)
         return genesis_module(whole, code)
     return module
 

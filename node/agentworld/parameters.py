@@ -15,7 +15,7 @@ from typing import Any
 
 from agentworld.values import alone
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, refused
+from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 _WORDS = {
@@ -66,11 +66,11 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         if name not in values:
             continue
         if given[name] > 1:
-            raise refused(path.name, old.lineno, f"{name} gets a value more than once", "leave one, to set it")
+            raise script_error(path.name, old.lineno, f"{name} gets a value more than once", "leave one, to set it")
         try:
             default = ast.literal_eval(old)
         except (ValueError, TypeError):
-            raise refused(path.name, old.lineno, f"{name} is computed", "write its value out, to set it") from None
+            raise script_error(path.name, old.lineno, f"{name} is computed", "write its value out, to set it") from None
         annotation = _without_final(declared)
         schema = {} if annotation is None else Signatures(path.name, tree).schema(annotation)
         value, field = values[name], f"{name} of {path.name}"
@@ -94,7 +94,7 @@ def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
             return text.split(b"\n"), ast.parse(text.decode())
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
         line, says = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
-        raise refused(path.name, line, says, "correct the line") from None
+        raise script_error(path.name, line, says, "correct the line") from None
 
 
 def _generic_name(annotation: ast.Subscript) -> str:

@@ -13,11 +13,11 @@ from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.actions import payloads_by
 from agentworld_core.world.modules.apply import read_artifact
-from agentworld_core.world.modules.description import action_kinds, take_payload
+from agentworld_core.world.modules.description import action_kinds, parse_payload_schema
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.module_table import open_table
-from agentworld_core.world.modules.parsing import kind_matches, read_json, take_pattern
+from agentworld_core.world.modules.parsing import expect_kind_pattern, kind_matches, read_json
 from agentworld_core.world.modules.sandbox import DESCRIPTION, custom_section, initial_state
 from agentworld_core.world.payloads import meaning, refusal
 from agentworld_core.world.state import StateDraft
@@ -66,7 +66,7 @@ def _schemas(said: Value) -> dict[str, dict[str, Any]]:
     found = {}
     for kind, schema in said.items() if isinstance(said, dict) else ():
         with suppress(InvalidField):  # some other tool has written it
-            found[kind] = {"type": "object", **take_payload(schema, take_pattern(kind, "kind"))}
+            found[kind] = {"type": "object", **parse_payload_schema(schema, expect_kind_pattern(kind, "kind"))}
     return found
 
 

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.rule_schema import Signatures, refused, rules_for_actions
+from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 
 _NOT_HERE = "rules see only the state and what happens in the world"
 _CHANCE = "use agentworld.chance: every node must draw the same number"
@@ -88,17 +88,19 @@ def parsed(name: str, source: bytes) -> tuple[bytes, ast.Module]:
         text = source.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
         line = source[: error.start].count(b"\n") + 1
-        raise refused(name, line, "is no UTF-8 text", "save the file with the encoding UTF-8") from None
+        raise script_error(name, line, "is no UTF-8 text", "save the file with the encoding UTF-8") from None
     if "\0" in text:
         line = text.partition("\0")[0].count("\n") + 1
-        raise refused(name, line, "has a character with the number 0", "save the file as text, with the encoding UTF-8")
+        raise script_error(
+            name, line, "has a character with the number 0", "save the file as text, with the encoding UTF-8"
+        )
     try:
         tree = ast.parse(text, name)
     except SyntaxError as error:
-        raise refused(name, error.lineno or 1, error.msg, "correct the line") from None
+        raise script_error(name, error.lineno or 1, error.msg, "correct the line") from None
     except (RecursionError, MemoryError):
         what = "too much in one expression, or too many elif"
-        raise refused(name, _deep_line(text), what, "give a part of it a name, in a line before") from None
+        raise script_error(name, _deep_line(text), what, "give a part of it a name, in a line before") from None
     return text.encode(), tree
 
 
@@ -148,7 +150,7 @@ def too_long(name: str, text: bytes) -> tuple[int, InvalidField]:
     jumps = (ast.If, ast.For, ast.While, ast.Try, ast.With, ast.IfExp, ast.BoolOp, ast.Compare)
     found = [node for node in ast.walk(tree) if isinstance(node, jumps)]
     length, line = max([(places.end(node) - places.start(node), -node.lineno) for node in found], default=(0, -1))
-    return length, refused(name, -line, "what begins here is too long", "put parts of it into functions")
+    return length, script_error(name, -line, "what begins here is too long", "put parts of it into functions")
 
 
 def imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
@@ -170,7 +172,7 @@ def no_module(name: str, line: int, module: str) -> InvalidField:
             "of Python they have collections, copy, dataclasses, functools, itertools, json, math, bisect, heapq, "
             "statistics and typing"
         )
-    return refused(name, line, f"rules cannot import {module}", _MODULES.get(first, remedy))
+    return script_error(name, line, f"rules cannot import {module}", _MODULES.get(first, remedy))
 
 
 def _check_breakpoints(name: str, tree: ast.Module) -> None:
@@ -178,7 +180,7 @@ def _check_breakpoints(name: str, tree: ast.Module) -> None:
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "breakpoint":
             remedy = "remove it, or run the script with World(..., native=True) or agentworld.testing.call"
-            raise refused(name, node.lineno, "breakpoint() works only in a native run", remedy)
+            raise script_error(name, node.lineno, "breakpoint() works only in a native run", remedy)
 
 
 def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
@@ -187,20 +189,20 @@ def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
         kind = type(node).__name__
         if kind in _SYNTAX:
             what, remedy = _SYNTAX[kind]
-            raise refused(name, node.lineno, f"rules have no {what}", remedy)  # type: ignore[attr-defined]
+            raise script_error(name, node.lineno, f"rules have no {what}", remedy)  # type: ignore[attr-defined]
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in _CALLS:
-            raise refused(name, node.lineno, f"rules have no {node.func.id}()", _CALLS[node.func.id])
+            raise script_error(name, node.lineno, f"rules have no {node.func.id}()", _CALLS[node.func.id])
         if isinstance(node, ast.FormattedValue) and node.conversion == ord("a"):
-            raise refused(name, node.lineno, "an f-string of rules has no !a", "write !r")
+            raise script_error(name, node.lineno, "an f-string of rules has no !a", "write !r")
         if isinstance(node, ast.FunctionDef):
             _check_parameters(name, node)
             if node.name in _NOT_CALLED:
                 what = f"the interpreter of rules does not call {node.name}()"
-                raise refused(name, node.lineno, what, "give the method a name of its own, and call it")
+                raise script_error(name, node.lineno, what, "give the method a name of its own, and call it")
         if isinstance(node, ast.Attribute) and node.attr in _ATTRIBUTES:
-            raise refused(name, node.lineno, f"rules have no .{node.attr}", "say it in another way")
+            raise script_error(name, node.lineno, f"rules have no .{node.attr}", "say it in another way")
         if isinstance(node, ast.ClassDef) and node.keywords:
-            raise refused(name, node.lineno, "classes of rules take no more than their bases", "use a decorator")
+            raise script_error(name, node.lineno, "classes of rules take no more than their bases", "use a decorator")
     signatures = Signatures(name, tree)
     for rule, _ in rules_for_actions(tree):
         signatures.payload(rule)
@@ -227,12 +229,12 @@ def _check_bases(name: str, tree: ast.Module) -> None:
             known[node.name] = made = type(node.name, tuple(bases), {})
         except TypeError as error:
             what = str(error).partition("\n")[0]
-            raise refused(name, node.lineno, what, "put the bases into another order") from None
+            raise script_error(name, node.lineno, what, "put the bases into another order") from None
         order = list(dict.fromkeys(one for base in bases for one in base.__mro__ if one is not object))
         goes_on = any(one.__name__ in callers for base in bases[:-1] for one in base.__mro__)
         if goes_on or order != list(made.__mro__[1:-1]):
             what = f"methods of {node.name} would be looked for in another order than in Python"
-            raise refused(name, node.lineno, what, "give it one base, and keep the others in its attributes")
+            raise script_error(name, node.lineno, what, "give it one base, and keep the others in its attributes")
 
 
 def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]) -> None:
@@ -265,7 +267,7 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
         for keyword in node.keywords:
             if keyword.arg and keyword.arg not in takes:
                 what_is_not = f"{found.name}() of rules has no {keyword.arg}="
-                raise refused(name, node.lineno, what_is_not, "leave it out, or write a function of your own")
+                raise script_error(name, node.lineno, what_is_not, "leave it out, or write a function of your own")
 
 
 def _find(
@@ -279,7 +281,7 @@ def _find(
     found = {name: one for one in tree.body for name in _defined(one)}
     if part not in found and ("__getattr__" not in found or part in _NOT_TYPES):
         remedy = _NOT_TYPES.get(part, "write a function of your own")
-        raise refused(name, node.lineno, f"rules have no {part} of {module}", remedy)
+        raise script_error(name, node.lineno, f"rules have no {part} of {module}", remedy)
     return found.get(part)
 
 
@@ -308,7 +310,7 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
         too_few = most < count and not takes.vararg
         if too_many or too_few:
             what = f"{function.name}() is called with {given}"
-            raise refused(name, function.lineno, what, f"write def {function.name}({names})")
+            raise script_error(name, function.lineno, what, f"write def {function.name}({names})")
 
 
 def _names_table(call: ast.expr) -> bool:
@@ -340,7 +342,7 @@ def _check_names(name: str, tree: ast.Module) -> None:
         remedy = f"did you mean {likely[0]}?" if likely else "give it a value, or import it"
         if first.id in (*_RULES, "chance", "emit", "refuse", "start"):
             remedy = f"write from agentworld import {first.id}"
-        raise refused(name, first.lineno, f"there is no {first.id}", remedy)
+        raise script_error(name, first.lineno, f"there is no {first.id}", remedy)
 
 
 class _Edits:

@@ -11,7 +11,7 @@ from agentworld_core.ids import KIND_LENGTH, is_kind
 from agentworld_core.world.events import EVENT_KINDS, is_unknown_kernel_event
 from agentworld_core.world.modules.output import is_kernel_kind
 from agentworld_core.world.modules.parsing import kind_matches
-from agentworld_core.world.modules.rule_schema import refused
+from agentworld_core.world.modules.rule_schema import script_error
 from agentworld_sandbox.script_calls import ScriptCall, find_calls
 
 _KIND_SYNTAX = (
@@ -30,11 +30,11 @@ def check_emits(name: str, tree: ast.Module) -> None:
         argument = call.argument(0, "kind")
         shown = ast.unparse(argument) if isinstance(argument, ast.JoinedStr) else repr(kind)
         if not is_kind(kind):
-            raise refused(name, call.node.lineno, f"{shown} is not a valid event kind", _KIND_SYNTAX)
+            raise script_error(name, call.node.lineno, f"{shown} is not a valid event kind", _KIND_SYNTAX)
         if is_kernel_kind(kind):
             word = kind.partition(".")[0]
             problem = f"rules cannot emit {shown}, because kinds that start with {word} belong to the kernel"
-            raise refused(
+            raise script_error(
                 name, call.node.lineno, problem, "start the kind with another word, such as the script's name"
             )
 

@@ -16,7 +16,7 @@ from wasmtime import _bindings as native
 from wasmtime._ffi import dll
 
 from agentworld_core.native import use_wasmtime
-from agentworld_core.world.modules.sandbox import GIVEN, PAGE_BYTES, READ_FUEL, CallFailed, Readable
+from agentworld_core.world.modules.sandbox import HOST_FUNCTIONS, PAGE_BYTES, READ_FUEL, CallFailed, Readable
 from agentworld_core.world.tree import MAX_KEY_BYTES
 
 _Callback = ctypes.CFUNCTYPE(c_size_t, c_void_p, c_void_p, c_void_p, c_size_t)
@@ -124,7 +124,7 @@ def _answer(name: str, count: int) -> Any:
     return _Callback(call)
 
 
-_ANSWERS = {name: _answer(name, count) for name, count in GIVEN.items()}
+_ANSWERS = {name: _answer(name, count) for name, count in HOST_FUNCTIONS.items()}
 
 
 def address_of(pointer: Any) -> int:
@@ -143,7 +143,7 @@ _QUICK = use_wasmtime(
 def give_world(linker: wasmtime.Linker) -> None:
     """Defines the functions for all modules that are linked."""
     i32 = wasmtime.ValType.i32()
-    for name, count in GIVEN.items():
+    for name, count in HOST_FUNCTIONS.items():
         kind = wasmtime.FuncType([i32] * count, [i32])
         answer = address_of(_ANSWERS[name])
         callback = ctypes.cast(_QUICK or answer, native.wasmtime_func_unchecked_callback_t)

@@ -239,7 +239,7 @@ def resolve_modules(
     for index, spec in enumerate(genesis.modules):
         try:
             module = _resolve(spec, f"{_FIELD}[{index}]", config_maps, sources)
-            check_module(module, f"{_FIELD}[{index}] ({spec.module_id})", beside=beside, sandbox=sandbox)
+            check_module(module, f"{_FIELD}[{index}] ({spec.module_id})", inherited=beside, sandbox=sandbox)
         except InvalidField as error:
             problems.append(error)
             continue

@@ -12,7 +12,7 @@ from agentworld_client.governance import manifest_for
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.text_input import decode_text
-from agentworld_core.world.modules.description import SUFFIX, described
+from agentworld_core.world.modules.description import SUFFIX, embed_description
 from agentworld_core.world.modules.manifest import ENTRIES
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_node.util.input_files import read_file
@@ -79,7 +79,7 @@ def read_module(
 
     WasmSandbox().check(code, (ENTRIES[str(whole["kind"])],))
     if (said := file.with_suffix(SUFFIX)).exists():
-        code, whole = described(code, whole, read_file(said, field="FILE"), file=said.name)
+        code, whole = embed_description(code, whole, read_file(said, field="FILE"), file=said.name)
     return ModuleFile(code, whole)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
-from agentworld_core.world.modules.state_reader import READABLE, Reader
+from agentworld_core.world.modules.state_reader import READABLE, StateReader
 from agentworld_core.world.modules.state_records import RowCount
 from agentworld_core.world.state import NearRecord, StateDraft
 from agentworld_core.world.tree import Tree
@@ -31,7 +31,7 @@ class ModuleWorld:
             )
         self._values: dict[str, Value] = found
 
-    def reader(self) -> Reader:
+    def reader(self) -> StateReader:
         """Returns what the module reads. Tables are counted, and agents listed by their places, as in a world."""
         state = {key: encode_value(value) for key, value in self._values.items()}
         sizes = Counter[tuple[str, str]]()
@@ -48,7 +48,7 @@ class ModuleWorld:
                     raise InvalidField(says, field=_FIELD, value=key)
         for names, count in sizes.items():
             state[RowCount.key(*names).decode()] = RowCount(count).encode()
-        return Reader(StateDraft(Tree.of({key.encode(): data for key, data in state.items()})))
+        return StateReader(StateDraft(Tree.of({key.encode(): data for key, data in state.items()})))
 
     def keep(self, given: bytes, output: Value) -> None:
         """Writes into the file which rows a call has changed."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from agentworld_core.world.modules.sandbox import CallResult, EarlyAnswer, ModuleCall
+    from agentworld_core.world.modules.sandbox import CallResult, ModuleCall, SpeculativeResult
     from agentworld_sandbox import WasmSandbox
 
 
@@ -35,7 +35,7 @@ class LateSandbox:
 
     def call_in_a_row(
         self, call: ModuleCall, inputs: Sequence[tuple[bytes, bytes]], *, rows: bytes, state: bytes
-    ) -> Sequence[EarlyAnswer]:
+    ) -> Sequence[SpeculativeResult]:
         return self._sandbox().call_in_a_row(call, inputs, rows=rows, state=state)
 
     def _sandbox(self) -> WasmSandbox:

@@ -10,7 +10,7 @@ from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifest
-from agentworld_core.world.modules.output import Trigger, make_input, parse_output, split_answers
+from agentworld_core.world.modules.output import Trigger, encode_input, parse_output, split_batch_output
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
 from agentworld_core.world.state import RULES
@@ -80,7 +80,7 @@ def _lists_of_outputs() -> tuple[bytes, ...]:
 
 
 def _take_answers(data: bytes) -> bytes:
-    answers = split_answers(data, most=4)
+    answers = split_batch_output(data, max_count=4)
     try:
         value = decode_value(data)
     except AgentWorldError:
@@ -112,7 +112,7 @@ class _Border:
         """What one call is given, or one for a batch."""
         triggers = self._triggers[:count]
         about = {"stage": self._stage, "clock": (7, 700), "manifest_hash": "0" * 64, "state": b"", "chance": bytes(32)}
-        return make_input(self._manifest, triggers, **about)
+        return encode_input(self._manifest, triggers, **about)
 
     def _call(self, entry: str, data: bytes) -> bytes:
         limits = self._manifest.limits

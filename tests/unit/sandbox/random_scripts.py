@@ -10,7 +10,7 @@ from typing import Any
 from agentworld.testing import _world
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.sandbox import CallFailed
-from agentworld_core.world.modules.state_reader import Reader
+from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_sandbox import scripts
 
 _NUMBERS = ("a", "b", "n", "x", "len(items)", "len(names)", "sum(items)", "action.time_ms")
@@ -113,8 +113,8 @@ class Players:
     def __init__(self) -> None:
         self._rows: dict[str, Any] = {f"k{number}": {"gold": number} for number in range(0, 40, 3)}
 
-    def reader(self) -> Reader:
-        return Reader(_world({"players": self._rows}, {f"a{n}": [n % 3, n // 3] for n in range(9)}, {}, {}))
+    def reader(self) -> StateReader:
+        return StateReader(_world({"players": self._rows}, {f"a{n}": [n % 3, n // 3] for n in range(9)}, {}, {}))
 
     def keep(self, answer: dict[str, Any]) -> None:
         for place, row in answer.get("rows", {}).items():

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, Rule, glob_fuel
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import MAX_MEMORY_BYTES, READ_FUEL, CallLimits
-from agentworld_core.world.modules.state_reader import Reader
+from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_sandbox import WasmSandbox
@@ -33,7 +33,7 @@ def call_of(sandbox: WasmSandbox, body: str, *, rounds: int, extra: str = "") ->
 def deepest_scan() -> Work:
     """Return a scan at the bottom of a tree whose row keys make it branch at every half-byte."""
     keys = [b"row/m/" + b"a" * length + bytes([last]) for length in range(104) for last in b"0@Pp!`bcdefghijklmno"]
-    reader = Reader(StateDraft(Tree.of(dict.fromkeys(keys, bytes(300)))))
+    reader = StateReader(StateDraft(Tree.of(dict.fromkeys(keys, bytes(300)))))
     start = b"row/m/" + b"a" * 103
     return lambda: READ_FUEL + READ_FUEL // 5 * reader.scan(start, start + b"z", 1)[1]
 

@@ -13,7 +13,7 @@ from agentworld_client.description import described_by, module_refusal
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.description import described
+from agentworld_core.world.modules.description import embed_description
 from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_node.cli.module_files import needed_files, read_module
 from agentworld_sandbox.scripts import build_script
@@ -51,17 +51,17 @@ def test_a_build_writes_a_copy_that_needs_no_other_file(tmp_path):
 
 
 def test_a_new_description_takes_the_place_of_the_last_one():
-    first = described(CODE, MANIFEST, b'{"about": "coins"}', file="p")
-    assert described(*first, b"{}", file="p") == described(CODE, MANIFEST, b"{}", file="p")
+    first = embed_description(CODE, MANIFEST, b'{"about": "coins"}', file="p")
+    assert embed_description(*first, b"{}", file="p") == embed_description(CODE, MANIFEST, b"{}", file="p")
     with pytest.raises(InvalidField, match="has a description from elsewhere"):
-        described(*build_script("harbour.py", HARBOUR.encode()), b"{}", file="p")
+        embed_description(*build_script("harbour.py", HARBOUR.encode()), b"{}", file="p")
 
 
 def test_kinds_of_a_family_can_be_described_but_not_those_of_governance():
     manifest = MANIFEST | {"subscriptions": [{"action_kinds": ["*"], "stage": "post_action"}]}
     said = pay({"type": "integer", "maximum": 3})
     said["actions"]["proposal.apply"] = {"additionalProperties": False}
-    code, manifest = described(CODE, manifest, json.dumps(said).encode(), file="p")
+    code, manifest = embed_description(CODE, manifest, json.dumps(said).encode(), file="p")
     found = described_by([(parse_manifest(manifest), code)])
     assert module_refusal(found, "purse.pay", {"to": 4}).endswith("to must be a whole number of at most 3, not 4")
     assert not module_refusal(found, "proposal.apply", {"proposal": 1})
@@ -90,5 +90,5 @@ def test_kinds_of_a_family_can_be_described_but_not_those_of_governance():
 )
 def test_a_mistake_is_named_with_its_place(said, says):
     with pytest.raises(InvalidField) as caught:
-        described(CODE, MANIFEST, json.dumps(said).encode(), file="p")
+        embed_description(CODE, MANIFEST, json.dumps(said).encode(), file="p")
     assert says in str(caught.value)

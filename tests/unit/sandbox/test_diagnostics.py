@@ -13,7 +13,7 @@ from agentworld.world import World
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.sandbox import CallFailed
-from agentworld_core.world.modules.state_reader import Reader
+from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_sandbox import scripts
@@ -77,7 +77,7 @@ def failure_of(tmp_path_factory):
     (folder / "shares.py").write_text(SHARES)
     memory, _ = scripts.run("bank", scripts.files_of("bank", "bank.py", BANK.encode(), folder))
     native = NativeScript(folder / "bank.py")
-    world = Reader(StateDraft(Tree.empty()))
+    world = StateReader(StateDraft(Tree.empty()))
 
     def run(kind, *, compare=True, **payload):
         action = {"action_id": "0" * 64, "actor_id": "ada", "kind": kind, "payload": payload}

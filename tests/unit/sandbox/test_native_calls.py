@@ -18,7 +18,7 @@ from agentworld_core import native
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.sandbox import READ_FUEL, CallFailed, CallResult, ModuleCall, SandboxFault
-from agentworld_core.world.modules.state_reader import Reader
+from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
 from agentworld_sandbox import WasmSandbox, invocation
@@ -260,7 +260,7 @@ def test_calls_in_a_row_end_before_what_they_have_read_fills_the_memory(sandbox:
         (i64.const 0x700000001)))""")
     sandbox.load(content_id(code), code)
     limits = dataclasses.replace(LIMITS, fuel=10**6)
-    world = Reader(StateDraft(Tree.of({b"row/a/7": bytes(5000)})))
+    world = StateReader(StateDraft(Tree.of({b"row/a/7": bytes(5000)})))
     call = ModuleCall(artifact=content_id(code), entry="reduce", input=b"", limits=limits, world=world)
     answers = sandbox.call_in_a_row(call, [(b"", b"")] * 128, rows=b"row/a/", state=b"")
     assert 2**22 < len(answers) * 100 * 5000 <= 2**23

@@ -13,8 +13,8 @@ import pytest
 from agentworld_core import native
 from agentworld_core.codec import encode_value
 from agentworld_core.hashing import content_id
-from agentworld_core.world.modules.sandbox import CallFailed, CallResult, EarlyAnswer, ModuleCall
-from agentworld_core.world.modules.state_reader import READABLE, Reader
+from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall, SpeculativeResult
+from agentworld_core.world.modules.state_reader import READABLE, StateReader
 from agentworld_core.world.modules.state_records import RowRecord
 from agentworld_core.world.state import Meta, NearRecord, StateDraft
 from agentworld_core.world.tree import MAX_KEY_BYTES, Tree
@@ -53,13 +53,13 @@ def random_key(rng: random.Random) -> bytes:
     return "/".join([word, *rng.choices([*NAMES, ""], k=rng.choice([0, 1, 1, 2, 2, 2, 3]))]).encode()
 
 
-def random_world(seed: int) -> Reader:
+def random_world(seed: int) -> StateReader:
     """Return a state with uncommitted changes, some of which were reverted."""
     rng = random.Random(seed)
     entries = {random_key(rng): rng.randbytes(rng.choice([1, 20, 300])) for _ in range(600)}
     draft = StateDraft(Tree.of({key: value for key, value in entries.items() if key}))
     draft.put(Meta(1, 2, 3))
-    reader = Reader(draft)
+    reader = StateReader(draft)
     for _ in range(20):
         draft.mark()
         draft.put(RowRecord(rng.randbytes(9)), *rng.choices(NAMES, k=2))
@@ -72,7 +72,7 @@ def random_world(seed: int) -> Reader:
     return reader
 
 
-def create_call(sandbox: WasmSandbox, entry: str, world: Reader | None, **limits: int) -> ModuleCall:
+def create_call(sandbox: WasmSandbox, entry: str, world: StateReader | None, **limits: int) -> ModuleCall:
     sandbox.load(content_id(MODULE), MODULE)
     call_limits = dataclasses.replace(LIMITS, **{"memory_bytes": 2**17, **limits})
     return ModuleCall(artifact=content_id(MODULE), entry=entry, input=b"", limits=call_limits, world=world)
@@ -82,7 +82,7 @@ def encode_question(start: bytes, end: bytes = b"", room: int = 1000) -> bytes:
     return struct.pack("<3I128s128s", len(start), len(end), room, start, end)
 
 
-def speculate(sandbox: WasmSandbox, call: ModuleCall, inputs: list[bytes]) -> list[EarlyAnswer]:
+def speculate(sandbox: WasmSandbox, call: ModuleCall, inputs: list[bytes]) -> list[SpeculativeResult]:
     return list(sandbox.call_in_a_row(call, [(data, b"") for data in inputs], rows=b"row/a/", state=b""))
 
 
@@ -147,7 +147,7 @@ def test_a_read_set_detects_each_change_that_the_call_would_see(
     sandbox: WasmSandbox, entry: str, key: str, row: bytes | None, matches: bool
 ) -> None:
     draft = StateDraft(Tree.of({b"row/a/t/1": b"\x01", b"meta": b""}))
-    world = Reader(draft)
+    world = StateReader(draft)
     [answer] = speculate(sandbox, create_call(sandbox, entry, world), [encode_question(b"row/a/t/1", b"row/a/t0")])
     if row is None:
         draft.remove(RowRecord, "a", key)

@@ -22,7 +22,7 @@ from agentworld_client import description
 from agentworld_client.description import example
 from agentworld_client.errors import ActionNotTaken
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.description import take_payload
+from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.modules.rule_schema import Signatures
 from agentworld_core.world.modules.sandbox import DESCRIPTION, check_exports, custom_section
 from agentworld_core.world.payloads import refusal
@@ -103,7 +103,7 @@ def test_a_module_says_what_it_takes_emits_and_keeps(described):
     assert [*described["actions"]["lake.sail"]["properties"]][:3] == ["to", "crew", "name"]
     assert described["events"] == {"lake.caught": {"type": "object", "properties": {"agent": {}, "fish": {}}}}
     assert described["rows"] == ["boats"]
-    assert all(take_payload(one, kind) for kind, one in (described["actions"] | described["events"]).items())
+    assert all(parse_payload_schema(one, kind) for kind, one in (described["actions"] | described["events"]).items())
 
 
 @pytest.mark.slow
@@ -167,7 +167,7 @@ def test_what_a_module_says_may_be_nonsense(said):
 def test_an_example_passes(field):
     tree = ast.parse(f"@on('x.y')\ndef f(state, action, n: {field}): pass")
     schema = Signatures("", tree).payload(tree.body[0])
-    assert take_payload(schema, "x.y") == schema
+    assert parse_payload_schema(schema, "x.y") == schema
     assert not refusal("x.y", schema, example(schema))
     assert Draft202012Validator(schema).is_valid(example(schema))
 

@@ -9,7 +9,7 @@ from collections import Counter
 import pytest
 
 from agentworld.world import World
-from agentworld_core.world.modules.speculation import CallsInARow
+from agentworld_core.world.modules.speculation import SpeculativeCalls
 from agentworld_core.world.state import StateDraft
 from agentworld_sandbox import WasmSandbox
 from tests.prerequisites import needs_native
@@ -121,7 +121,7 @@ KINDS += ["town.expel", "agent.leave", "agent.register"]
 @pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")  # some actions fail on purpose
 def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path, monkeypatch):
     early = []
-    ask = CallsInARow.take
+    ask = SpeculativeCalls.take
 
     def counted(self, *given):
         answer = ask(self, *given)
@@ -129,7 +129,7 @@ def test_two_modules_that_change_what_the_other_reads_come_to_the_same(tmp_path,
             early.append(answer)
         return answer
 
-    monkeypatch.setattr(CallsInARow, "take", counted)
+    monkeypatch.setattr(SpeculativeCalls, "take", counted)
     scripts = [tmp_path / "town.py", tmp_path / "bank.py"]
     for script, text in zip(scripts, (TOWN, BANK), strict=True):
         script.write_text(text)

@@ -22,7 +22,7 @@ _MARGIN = 2  # safety factor on the measured fuel and output size of a call
 _HEADER_BYTES = 5  # the longest CBOR header of a byte string below 4 GiB
 
 
-class Window:
+class BatchWindow:
     """The unused outputs of a module's last batch call at one stage of a step, and the size of its next batch.
 
     If all outputs of a batch were used, the batch size doubles. Otherwise it shrinks to the number of used outputs, so
@@ -33,74 +33,78 @@ class Window:
     def __init__(self, module: ModuleManifest):
         self._module = module
         self._size = module.limits.max_batch
-        self._failed = False
-        self._fuel = self._output = 0
+        self._disabled = False
+        self._fuel_per_call = self._bytes_per_output = 0
         self._triggers: Sequence[Trigger] = ()
-        self._answers: Sequence[bytes] = ()
-        self._asked = self._at = self._used = 0
+        self._outputs: Sequence[bytes] = ()
+        self._requested = self._next_index = self._used = 0
         self._state: bytes | None = None
 
-    def answer(self, trigger: Trigger, state: bytes) -> bytes | None:
+    def take_output(self, trigger: Trigger, state: bytes) -> bytes | None:
         """Return the stored output for a trigger and module state, or None. A mismatch discards all stored outputs.
 
         The caller must then pass the resulting module state to ``advance``, or a reducer's next output is discarded.
         """
-        if self._at == len(self._answers):
+        if self._next_index == len(self._outputs):
             return None
-        at = self._find(trigger, state)
-        if at is None:
+        index = self._find(trigger, state)
+        if index is None:
             self._close()
             return None
-        return self._take(at)
+        return self._take(index)
 
     def advance(self, state: bytes) -> None:
         """Record the module state that resulted from the last output, on which the next stored output builds."""
         self._state = state
 
-    def plan(self, trigger: Trigger, ahead: Iterable[Trigger]) -> list[Trigger]:
+    def plan(self, trigger: Trigger, upcoming: Iterable[Trigger]) -> list[Trigger]:
         """Return the triggers for the next call: ``trigger``, followed by as many from ``upcoming`` as fit.
 
         A list of one trigger means a single call. The first call of a step is always single, because it measures the
         fuel and the output size of a call.
         """
         planned = [trigger]
-        if self._failed or self._size < 2 or not self._fuel:
+        if self._disabled or self._size < 2 or not self._fuel_per_call:
             return planned
         limits = self._module.limits
-        room = min(BATCH_BYTES, limits.max_mem_bytes // 4)
-        most = min(self._size, limits.max_gas // (_MARGIN * self._fuel), room // (_MARGIN * self._output))
-        room -= len(trigger.encoded) + _HEADER_BYTES
-        for follower in ahead:
-            if len(planned) >= most:
+        bytes_left = min(BATCH_BYTES, limits.max_mem_bytes // 4)
+        max_triggers = min(
+            self._size,
+            limits.max_gas // (_MARGIN * self._fuel_per_call),
+            bytes_left // (_MARGIN * self._bytes_per_output),
+        )
+        bytes_left -= len(trigger.encoded) + _HEADER_BYTES
+        for follower in upcoming:
+            if len(planned) >= max_triggers:
                 break
-            room -= len(follower.encoded) + _HEADER_BYTES
-            if room < 0:
+            bytes_left -= len(follower.encoded) + _HEADER_BYTES
+            if bytes_left < 0:
                 break
             planned.append(follower)
         return planned
 
-    def called(self, *, fuel: int, output_bytes: int) -> None:
+    def record_single_call(self, *, fuel: int, output_bytes: int) -> None:
         """Record the fuel and the output size of a single call, and allow a batch of two if the size had dropped to
         one.
         """
-        self._measured(1, fuel, output_bytes)
+        self._record_cost(1, fuel, output_bytes)
         if self._size == 1:
             self._size = min(2, self._module.limits.max_batch)
 
-    def open(self, triggers: Sequence[Trigger], answers: Sequence[bytes], *, fuel: int, state: bytes) -> bytes:
+    def store_batch(self, triggers: Sequence[Trigger], outputs: Sequence[bytes], *, fuel: int, state: bytes) -> bytes:
         """Store the outputs of a batch call, and return the first one.
 
         There may be fewer outputs than triggers. The first output builds on ``state``. In a reducer, each later output
         builds on the state that the previous one left.
         """
-        self._triggers, self._answers = triggers, answers
-        self._asked, self._at, self._used, self._state = len(triggers), 0, 0, state
-        self._measured(len(answers), fuel, sum(map(len, answers)))
+        self._triggers, self._outputs = triggers, outputs
+        self._requested, self._next_index, self._used, self._state = len(triggers), 0, 0, state
+        self._record_cost(len(outputs), fuel, sum(map(len, outputs)))
         return self._take(0)
 
-    def fail(self) -> None:
+    def disable(self) -> None:
         """Disable batching for the rest of the step."""
-        self._failed = True
+        self._disabled = True
 
     def _find(self, trigger: Trigger, state: bytes) -> int | None:
         """Return the index of the stored output for a trigger, or None.
@@ -108,34 +112,41 @@ class Window:
         For a reducer only the next output is valid, because each output builds on the previous one.
         """
         if self._module.kind == REDUCER:
-            fits = self._state == state and _same(self._triggers[self._at], trigger)
-            return self._at if fits else None
-        return next((at for at in range(self._at, len(self._answers)) if _same(self._triggers[at], trigger)), None)
+            matches = self._state == state and _same_input(self._triggers[self._next_index], trigger)
+            return self._next_index if matches else None
+        return next(
+            (
+                index
+                for index in range(self._next_index, len(self._outputs))
+                if _same_input(self._triggers[index], trigger)
+            ),
+            None,
+        )
 
-    def _take(self, at: int) -> bytes:
-        found = self._answers[at]
-        self._at = at + 1
+    def _take(self, index: int) -> bytes:
+        output = self._outputs[index]
+        self._next_index = index + 1
         self._used += 1
         self._state = None
-        if self._at == len(self._answers):
+        if self._next_index == len(self._outputs):
             self._close()
-        return found
+        return output
 
     def _close(self) -> None:
         """Drop the stored outputs, and adapt the batch size to how many of them were used."""
-        if self._used < self._asked:
+        if self._used < self._requested:
             self._size = max(1, self._used)
         else:
             self._size = min(2 * self._size, self._module.limits.max_batch)
-        self._triggers = self._answers = ()
-        self._at = 0
+        self._triggers = self._outputs = ()
+        self._next_index = 0
 
-    def _measured(self, calls: int, fuel: int, output_bytes: int) -> None:
+    def _record_cost(self, calls: int, fuel: int, output_bytes: int) -> None:
         """Store the average fuel and output size of a call, rounded up."""
-        self._fuel = max(1, -(-fuel // calls))
-        self._output = max(1, -(-output_bytes // calls))
+        self._fuel_per_call = max(1, -(-fuel // calls))
+        self._bytes_per_output = max(1, -(-output_bytes // calls))
 
 
-def _same(one: Trigger, other: Trigger) -> bool:
+def _same_input(trigger: Trigger, other: Trigger) -> bool:
     """Return whether two triggers of the same stage give a module the same input."""
-    return one.noun == other.noun and one.encoded == other.encoded
+    return trigger.noun == other.noun and trigger.encoded == other.encoded

@@ -13,7 +13,7 @@ from typing import TypeVar
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.apply import MAX_EARLIER_ROWS, read_artifact
+from agentworld_core.world.modules.apply import MAX_ROLLBACK_ROWS, read_artifact
 from agentworld_core.world.modules.capacity import LIMIT_KEY, MAX_STATE_LIMIT, MIN_STATE_LIMIT, is_valid_limit, limit_of
 from agentworld_core.world.modules.instantiation import MAX_ELEMENT_BYTES, element_bytes
 from agentworld_core.world.modules.manifest import INTERFACE_VERSION, SYSTEM_LIMITS, ModuleManifest, parse_manifest
@@ -22,14 +22,14 @@ from agentworld_core.world.modules.parsing import (
     Content,
     Operation,
     apply_patch,
+    expect_hash,
+    expect_id,
+    expect_int,
+    expect_list,
+    expect_map,
+    expect_text,
+    expect_version,
     parse_patch,
-    take_hash,
-    take_id,
-    take_list,
-    take_map,
-    take_number,
-    take_text,
-    take_version,
 )
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, reads_world
 from agentworld_core.world.modules.state_records import (
@@ -123,8 +123,8 @@ def administrators(content: Content) -> list[Value]:
 
     The list is empty if the key holds any other value, which is possible in a world that was not always shared.
     """
-    named = content.get(_ADMINISTRATORS)
-    return named if isinstance(named, list) else []
+    parties = content.get(_ADMINISTRATORS)
+    return parties if isinstance(parties, list) else []
 
 
 def without_administrators(tree: Tree) -> Tree:
@@ -141,29 +141,29 @@ def parse_changes(value: Value) -> ChangeSet:
 
     Module manifests only have to be maps with a module id and a version here. ``DryRun`` validates the rest.
     """
-    given = take_map(value, "changes", needed=(), optional=(*_LISTS, "patch", "new_version"))
-    if not given:
+    document = expect_map(value, "changes", required=(), optional=(*_LISTS, "patch", "new_version"))
+    if not document:
         raise InvalidField("must change something", field="changes")
-    lists = {name: take_list(given.get(name, []), f"changes.{name}", most=MAX_MODULES) for name in _LISTS}
+    lists = {name: expect_list(document.get(name, []), f"changes.{name}", maximum=MAX_MODULES) for name in _LISTS}
     return ChangeSet(
-        register=_in_order("register", lists, _registration),
-        upgrade=_in_order("upgrade", lists, _upgrade),
-        activate=_in_order("activate", lists, _activation),
-        deactivate=_in_order("deactivate", lists, _withdrawal),
-        rollback=_in_order("rollback", lists, _withdrawal),
-        patch=parse_patch(given.get("patch", []), "changes.patch"),
-        new_version=_new_version(given.get("new_version")),
-        document=given,
+        register=_parse_list("register", lists, _parse_registration),
+        upgrade=_parse_list("upgrade", lists, _parse_upgrade),
+        activate=_parse_list("activate", lists, _parse_activation),
+        deactivate=_parse_list("deactivate", lists, _parse_withdrawal),
+        rollback=_parse_list("rollback", lists, _parse_withdrawal),
+        patch=parse_patch(document.get("patch", []), "changes.patch"),
+        new_version=_parse_new_version(document.get("new_version")),
+        document=document,
     )
 
 
-def _new_version(value: Value) -> int | None:
-    return None if value is None else take_number(value, "changes.new_version", least=1, most=2**63 - 1)
+def _parse_new_version(value: Value) -> int | None:
+    return None if value is None else expect_int(value, "changes.new_version", minimum=1, maximum=2**63 - 1)
 
 
-def _in_order(name: str, lists: dict[str, list[Value]], read: Callable[[Value, str], _T]) -> tuple[_T, ...]:
+def _parse_list(name: str, lists: dict[str, list[Value]], parse_item: Callable[[Value, str], _T]) -> tuple[_T, ...]:
     """Parse one list of a change set and sort it by module id. Raises InvalidField if a module occurs twice."""
-    items = [read(value, f"changes.{name}[{index}]") for index, value in enumerate(lists[name])]
+    items = [parse_item(value, f"changes.{name}[{index}]") for index, value in enumerate(lists[name])]
     ids = [item.module_id for item in items]
     for index, module_id in enumerate(ids):
         if module_id in ids[:index]:
@@ -171,38 +171,38 @@ def _in_order(name: str, lists: dict[str, list[Value]], read: Callable[[Value, s
     return tuple(sorted(items, key=lambda item: item.module_id))
 
 
-def _registration(value: Value, field: str) -> Registration:
+def _parse_registration(value: Value, field: str) -> Registration:
     if not isinstance(value, dict):
         raise InvalidField("must be a map", field=field)
-    module_id = take_id(value.get("module_id"), f"{field}.module_id")
-    return Registration(module_id, take_version(value.get("version"), f"{field}.version"), value)
+    module_id = expect_id(value.get("module_id"), f"{field}.module_id")
+    return Registration(module_id, expect_version(value.get("version"), f"{field}.version"), value)
 
 
-def _upgrade(value: Value, field: str) -> Registration:
-    given = take_map(value, field, needed=("module_id", "from_version", "to_version", "wasm_hash", "manifest"))
-    if not isinstance(given["manifest"], dict):
+def _parse_upgrade(value: Value, field: str) -> Registration:
+    document = expect_map(value, field, required=("module_id", "from_version", "to_version", "wasm_hash", "manifest"))
+    if not isinstance(document["manifest"], dict):
         raise InvalidField("must be a map", field=f"{field}.manifest")
     return Registration(
-        take_id(given["module_id"], f"{field}.module_id"),
-        take_version(given["to_version"], f"{field}.to_version"),
-        given["manifest"],
-        take_version(given["from_version"], f"{field}.from_version"),
-        take_hash(given["wasm_hash"], f"{field}.wasm_hash"),
+        expect_id(document["module_id"], f"{field}.module_id"),
+        expect_version(document["to_version"], f"{field}.to_version"),
+        document["manifest"],
+        expect_version(document["from_version"], f"{field}.from_version"),
+        expect_hash(document["wasm_hash"], f"{field}.wasm_hash"),
     )
 
 
-def _activation(value: Value, field: str) -> Activation:
-    given = take_map(value, field, needed=("module_id", "version"))
+def _parse_activation(value: Value, field: str) -> Activation:
+    document = expect_map(value, field, required=("module_id", "version"))
     return Activation(
-        take_id(given["module_id"], f"{field}.module_id"), take_version(given["version"], f"{field}.version")
+        expect_id(document["module_id"], f"{field}.module_id"), expect_version(document["version"], f"{field}.version")
     )
 
 
-def _withdrawal(value: Value, field: str) -> Withdrawal:
-    given = take_map(value, field, needed=("module_id", "reason"))
+def _parse_withdrawal(value: Value, field: str) -> Withdrawal:
+    document = expect_map(value, field, required=("module_id", "reason"))
     return Withdrawal(
-        take_id(given["module_id"], f"{field}.module_id"),
-        take_text(given["reason"], f"{field}.reason", most=MAX_REASON),
+        expect_id(document["module_id"], f"{field}.module_id"),
+        expect_text(document["reason"], f"{field}.reason", maximum=MAX_REASON),
     )
 
 
@@ -226,7 +226,7 @@ FAILED = "failed"
 
 
 @dataclass(kw_only=True)
-class Shadow:
+class DryRun:
     """One dry run of a change set against a state, with the errors, warnings and change descriptions that it
     collects.
     """
@@ -247,9 +247,9 @@ class Shadow:
         passed an earlier dry run.
         """
         manifest = self.draft.record(ManifestRecord) or ManifestRecord()
-        found = ""
+        proposed_hash = ""
         try:
-            found = self.changes.hash_after(manifest)
+            proposed_hash = self.changes.hash_after(manifest)
             if self.changes.patch:
                 self.effects.append(f"changes the world's manifest at {len(self.changes.patch)} places")
                 if self.parties:
@@ -257,30 +257,30 @@ class Shadow:
                 if self.draft.rules >= BOUNDED_STATE:
                     self._check_state_limit(manifest)
         except InvalidField as error:
-            self.refuse(INVALID_MANIFEST, error.field or "changes", error.message)
+            self.add_error(INVALID_MANIFEST, error.field or "changes", error.message)
         self._check_registrations()
         self._check_activations(manifest)
         return {
             "status": FAILED if self.errors else OK,
-            "manifest_hash": found,
+            "manifest_hash": proposed_hash,
             "errors": self.errors[:MAX_FINDINGS],
             "warnings": self.warnings[:MAX_FINDINGS],
             "changes": self.effects[: 4 * MAX_FINDINGS],
         }
 
-    def refuse(self, code: str, path: str, message: str) -> None:
+    def add_error(self, code: str, path: str, message: str) -> None:
         """Record an error that prevents the changes from being applied."""
         self.errors.append({"code": code, "path": path[:128], "message": message[:256]})
 
     def _check_administrators(self, manifest: ManifestRecord) -> None:
-        named = self.changes.content_after(manifest)[1].get(_ADMINISTRATORS, [])
-        if named == manifest.content.get(_ADMINISTRATORS, []):
+        proposed = self.changes.content_after(manifest)[1].get(_ADMINISTRATORS, [])
+        if proposed == manifest.content.get(_ADMINISTRATORS, []):
             return
-        if not isinstance(named, list) or any(name not in self.parties for name in named):
-            says = f"{_ADMINISTRATORS} must be a list of parties: {', '.join(self.parties)}"
-            self.refuse(INVALID_MANIFEST, "changes.patch", says)
+        if not isinstance(proposed, list) or any(name not in self.parties for name in proposed):
+            message = f"{_ADMINISTRATORS} must be a list of parties: {', '.join(self.parties)}"
+            self.add_error(INVALID_MANIFEST, "changes.patch", message)
             return
-        names = ", ".join(party for party in self.parties if party in named) or "none"
+        names = ", ".join(party for party in self.parties if party in proposed) or "none"
         self.effects.append(f"administrators from then on: {names}; each alone grants, sets policies, settles effects")
 
     def _check_state_limit(self, manifest: ManifestRecord) -> None:
@@ -288,7 +288,7 @@ class Shadow:
         value = content.get(LIMIT_KEY)
         if value is not None and value != manifest.content.get(LIMIT_KEY) and not is_valid_limit(value):
             message = f"{LIMIT_KEY} must be a whole number from {MIN_STATE_LIMIT} to {MAX_STATE_LIMIT}"
-            self.refuse(INVALID_MANIFEST, "changes.patch", message)
+            self.add_error(INVALID_MANIFEST, "changes.patch", message)
             return
         old_limit, new_limit = limit_of(manifest.content), limit_of(content)
         if new_limit != old_limit:
@@ -298,74 +298,74 @@ class Shadow:
         targets: list[tuple[str, str]] = []
         for name, items in (("register", self.changes.register), ("upgrade", self.changes.upgrade)):
             for item in items:
-                place = f"changes.{name}.{item.module_id}"
+                path = f"changes.{name}.{item.module_id}"
                 target = (item.module_id, item.version)
-                if target in targets or self._registered(*target):
-                    self.refuse(VERSION_CONFLICT, place, f"version {item.version} is registered already")
+                if target in targets or self._is_registered(*target):
+                    self.add_error(VERSION_CONFLICT, path, f"version {item.version} is registered already")
                 targets.append(target)
                 if name == "upgrade":
-                    self._check_upgrade(item, place)
-                self._check_manifest(item, place)
+                    self._check_upgrade(item, path)
+                self._check_manifest(item, path)
                 self.effects.append(f"registers {item.module_id}@{item.version}")
 
-    def _check_upgrade(self, item: Registration, place: str) -> None:
-        if not self._registered(item.module_id, item.upgrade_from):
-            self.refuse(VERSION_CONFLICT, place, f"version {item.upgrade_from} is not registered")
+    def _check_upgrade(self, item: Registration, path: str) -> None:
+        if not self._is_registered(item.module_id, item.upgrade_from):
+            self.add_error(VERSION_CONFLICT, path, f"version {item.upgrade_from} is not registered")
         active = self.draft.record(ActiveRecord, item.module_id)
         if active is not None and active.version != item.upgrade_from:
-            self.refuse(VERSION_CONFLICT, place, f"the active version is {active.version}, not {item.upgrade_from}")
+            self.add_error(VERSION_CONFLICT, path, f"the active version is {active.version}, not {item.upgrade_from}")
         activated = [other.version for other in self.changes.activate if other.module_id == item.module_id]
         if item.version not in activated:
-            self._warn(place, f"version {item.version} is registered, and not put in force")
+            self._warn(path, f"version {item.version} is registered, and not put in force")
 
-    def _check_manifest(self, item: Registration, place: str) -> None:
-        given = item.manifest
-        if isinstance(given.get("interface_version"), str) and given["interface_version"] != INTERFACE_VERSION:
-            self.refuse(ABI_INCOMPATIBLE, f"{place}.interface_version", f"must be {INTERFACE_VERSION}")
+    def _check_manifest(self, item: Registration, path: str) -> None:
+        document = item.manifest
+        if isinstance(document.get("interface_version"), str) and document["interface_version"] != INTERFACE_VERSION:
+            self.add_error(ABI_INCOMPATIBLE, f"{path}.interface_version", f"must be {INTERFACE_VERSION}")
             return
         try:
-            manifest = parse_manifest(given, place, rules=self.draft.rules)
+            manifest = parse_manifest(document, path, rules=self.draft.rules)
         except InvalidField as error:
-            self.refuse(INVALID_MANIFEST, error.field or place, error.message)
+            self.add_error(INVALID_MANIFEST, error.field or path, error.message)
             return
         if (manifest.module_id, manifest.version) != (item.module_id, item.version):
-            self.refuse(VERSION_CONFLICT, place, "module and version are not those of its manifest")
+            self.add_error(VERSION_CONFLICT, path, "module and version are not those of its manifest")
         if item.wasm_hash and item.wasm_hash != manifest.wasm_hash:
-            self.refuse(HASH_MISMATCH, f"{place}.wasm_hash", "is not that of the manifest")
-        self._check_limits(manifest, place)
-        self._check_caps(manifest, place)
-        self._check_code(manifest, place)
+            self.add_error(HASH_MISMATCH, f"{path}.wasm_hash", "is not that of the manifest")
+        self._check_limits(manifest, path)
+        self._check_caps(manifest, path)
+        self._check_code(manifest, path)
 
-    def _check_limits(self, manifest: ModuleManifest, place: str) -> None:
+    def _check_limits(self, manifest: ModuleManifest, path: str) -> None:
         limits = manifest.limits
         for name in [item.name for item in fields(limits)]:
-            value, most = getattr(limits, name), getattr(SYSTEM_LIMITS, name)
-            if value > most:
-                self.refuse(LIMITS_EXCEEDED, f"{place}.limits.{name}", f"{value} is above the maximum of {most}")
+            value, maximum = getattr(limits, name), getattr(SYSTEM_LIMITS, name)
+            if value > maximum:
+                self.add_error(LIMITS_EXCEEDED, f"{path}.limits.{name}", f"{value} is above the maximum of {maximum}")
         if not (limits.max_gas and limits.max_mem_bytes and limits.max_call_rate and limits.max_output_bytes):
-            self._warn(place, "its limits allow no call: gas, memory, call rate and output must all be above 0")
+            self._warn(path, "its limits allow no call: gas, memory, call rate and output must all be above 0")
         if not manifest.subscriptions:
-            self._warn(place, "it subscribes to nothing, so it is never called")
+            self._warn(path, "it subscribes to nothing, so it is never called")
 
-    def _check_caps(self, manifest: ModuleManifest, place: str) -> None:
+    def _check_caps(self, manifest: ModuleManifest, path: str) -> None:
         for name in manifest.required_caps:
             grant = self.draft.record(CapabilityRecord, name)
             if grant is None:
-                self.refuse(CAPS_DENIED, f"{place}.required_caps", f"there is no capability {name}")
+                self.add_error(CAPS_DENIED, f"{path}.required_caps", f"there is no capability {name}")
             elif grant.expires_tick and self.tick > grant.expires_tick:
-                self.refuse(CAPS_DENIED, f"{place}.required_caps", f"capability {name} has expired")
+                self.add_error(CAPS_DENIED, f"{path}.required_caps", f"capability {name} has expired")
 
-    def _check_code(self, manifest: ModuleManifest, place: str) -> None:
+    def _check_code(self, manifest: ModuleManifest, path: str) -> None:
         code = read_artifact(self.draft, manifest.wasm_hash)
         if code is None:
-            self.refuse(ARTIFACT_MISSING, f"{place}.wasm_hash", "the artifact is not in the state, or not whole")
+            self.add_error(ARTIFACT_MISSING, f"{path}.wasm_hash", "the artifact is not in the state, or not whole")
             return
         if self.sandbox is None:
             return
         try:
             if self.draft.rules >= METERED_WORK and element_bytes(code) > MAX_ELEMENT_BYTES:
-                says = f"the element section of the artifact has more than {MAX_ELEMENT_BYTES} bytes"
-                self.refuse(LIMITS_EXCEEDED, f"{place}.wasm_hash", says)
+                message = f"the element section of the artifact has more than {MAX_ELEMENT_BYTES} bytes"
+                self.add_error(LIMITS_EXCEEDED, f"{path}.wasm_hash", message)
                 return
             self.sandbox.check(code, manifest.called_exports)
             if self.draft.rules < ROWS and reads_world(code):
@@ -373,79 +373,85 @@ class Shadow:
         except InvalidModule:
             # The sandbox's error text may differ between nodes. Only its verdict is deterministic, so we use our own
             # text.
-            says = "the artifact is no module that exports memory, alloc and what the manifest names, without imports"
-            self.refuse(ABI_INCOMPATIBLE, f"{place}.wasm_hash", says)
+            message = (
+                "the artifact is no module that exports memory, alloc and what the manifest names, without imports"
+            )
+            self.add_error(ABI_INCOMPATIBLE, f"{path}.wasm_hash", message)
 
     def _check_activations(self, manifest: ManifestRecord) -> None:
-        active = manifest.active
-        new = [(item.module_id, item.version) for item in (*self.changes.register, *self.changes.upgrade)]
-        started: list[str] = []
+        active_count = manifest.active
+        new_versions = [(item.module_id, item.version) for item in (*self.changes.register, *self.changes.upgrade)]
+        activated: list[str] = []
         for item in self.changes.activate:
-            place = f"changes.activate.{item.module_id}"
-            if (item.module_id, item.version) not in new:
-                self._check_known(item.module_id, item.version, place)
-            before = self.draft.record(ActiveRecord, item.module_id)
-            if before is None:
-                active += 1
-            started.append(item.module_id)
-            self.effects.append(_activation_text(item, before))
-        for gone in self.changes.deactivate:
-            place = f"changes.deactivate.{gone.module_id}"
-            if gone.module_id not in started and self.draft.record(ActiveRecord, gone.module_id) is None:
-                self.refuse(VERSION_CONFLICT, place, "the module is not active")
-            active -= 1
-            self.effects.append(f"deactivates {gone.module_id}")
-        active += sum([self._check_rollback(item) for item in self.changes.rollback])
-        if active > MAX_ACTIVE_MODULES:
-            says = f"{active} modules would be active, at most {MAX_ACTIVE_MODULES} may"
-            self.refuse(LIMITS_EXCEEDED, "changes.activate", says)
+            path = f"changes.activate.{item.module_id}"
+            if (item.module_id, item.version) not in new_versions:
+                self._check_available(item.module_id, item.version, path)
+            current = self.draft.record(ActiveRecord, item.module_id)
+            if current is None:
+                active_count += 1
+            activated.append(item.module_id)
+            self.effects.append(_activation_text(item, current))
+        for withdrawal in self.changes.deactivate:
+            path = f"changes.deactivate.{withdrawal.module_id}"
+            if withdrawal.module_id not in activated and self.draft.record(ActiveRecord, withdrawal.module_id) is None:
+                self.add_error(VERSION_CONFLICT, path, "the module is not active")
+            active_count -= 1
+            self.effects.append(f"deactivates {withdrawal.module_id}")
+        active_count += sum([self._check_rollback(item) for item in self.changes.rollback])
+        if active_count > MAX_ACTIVE_MODULES:
+            message = f"{active_count} modules would be active, at most {MAX_ACTIVE_MODULES} may"
+            self.add_error(LIMITS_EXCEEDED, "changes.activate", message)
 
     def _check_rollback(self, item: Withdrawal) -> int:
         """Check a rollback, and return the resulting change in the number of active modules: -1, 0 or 1."""
-        place = f"changes.rollback.{item.module_id}"
+        path = f"changes.rollback.{item.module_id}"
         activated = [other.module_id for other in self.changes.activate]
         if item.module_id in [*activated, *(other.module_id for other in self.changes.deactivate)]:
-            self.refuse(VERSION_CONFLICT, place, "the same proposal puts another version in force, or none")
-        before = self.draft.record(PreviousRecord, item.module_id)
-        if before is None:
-            self.refuse(VERSION_CONFLICT, place, "the module has never been another one")
+            self.add_error(VERSION_CONFLICT, path, "the same proposal puts another version in force, or none")
+        previous = self.draft.record(PreviousRecord, item.module_id)
+        if previous is None:
+            self.add_error(VERSION_CONFLICT, path, "the module has never been another one")
             return 0
-        if before.version:
-            self._check_known(item.module_id, before.version, place)
+        if previous.version:
+            self._check_available(item.module_id, previous.version, path)
         active = self.draft.record(ActiveRecord, item.module_id)
-        now = "none" if active is None else active.version
+        current_version = "none" if active is None else active.version
         changed = (self.draft.record(RowTotals, item.module_id) or RowTotals()).changed
-        if changed > MAX_EARLIER_ROWS:
-            says = f"more than {MAX_EARLIER_ROWS} rows have changed since: publish the earlier code as a new version"
-            self.refuse(LIMITS_EXCEEDED, place, f"{says}, which goes on with state and rows as they are")
-        state = f"its state of before height {before.tick}" if before.state else "no state"
+        if changed > MAX_ROLLBACK_ROWS:
+            message = (
+                f"more than {MAX_ROLLBACK_ROWS} rows have changed since: publish the earlier code as a new version"
+            )
+            self.add_error(LIMITS_EXCEEDED, path, f"{message}, which goes on with state and rows as they are")
+        state = f"its state of before height {previous.tick}" if previous.state else "no state"
         state += f", and {changed} rows as they were then" if changed else ""
-        self.effects.append(f"rolls {item.module_id} back from {now} to {before.version or 'none'}, with {state}")
-        if before.version and active is None:
+        self.effects.append(
+            f"rolls {item.module_id} back from {current_version} to {previous.version or 'none'}, with {state}"
+        )
+        if previous.version and active is None:
             return 1
-        if not before.version and active is not None:
+        if not previous.version and active is not None:
             return -1
         return 0
 
-    def _check_known(self, module_id: str, version: str, place: str) -> None:
+    def _check_available(self, module_id: str, version: str, path: str) -> None:
         """Record an error if an earlier version of a module is not registered, or if its code has been evicted."""
-        known = self.draft.record(RegistryRecord, module_id, version)
-        if known is None:
-            self.refuse(VERSION_CONFLICT, place, f"version {version} is not registered")
+        registration = self.draft.record(RegistryRecord, module_id, version)
+        if registration is None:
+            self.add_error(VERSION_CONFLICT, path, f"version {version} is not registered")
             return
-        artifact = self.draft.record(ArtifactRecord, str(known.manifest["wasm_hash"]))
+        artifact = self.draft.record(ArtifactRecord, str(registration.manifest["wasm_hash"]))
         if artifact is None or not artifact.complete:
-            says = f"the code of version {version} has made room for that of others: publish it again"
-            self.refuse(ARTIFACT_MISSING, place, says)
+            message = f"the code of version {version} has made room for that of others: publish it again"
+            self.add_error(ARTIFACT_MISSING, path, message)
 
-    def _registered(self, module_id: str, version: str) -> bool:
+    def _is_registered(self, module_id: str, version: str) -> bool:
         return self.draft.record(RegistryRecord, module_id, version) is not None
 
     def _warn(self, path: str, message: str) -> None:
         self.warnings.append({"path": path[:128], "message": message[:256]})
 
 
-def _activation_text(item: Activation, before: ActiveRecord | None) -> str:
-    if before is None:
+def _activation_text(item: Activation, current: ActiveRecord | None) -> str:
+    if current is None:
         return f"activates {item.module_id}@{item.version}"
-    return f"activates {item.module_id}@{item.version} instead of {before.version}"
+    return f"activates {item.module_id}@{item.version} instead of {current.version}"

@@ -10,7 +10,7 @@ from agentworld_core.codec import Value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.manifest import ACTION_STAGES, ModuleManifest, parse_manifest
-from agentworld_core.world.modules.parsing import kind_matches, read_json, take_pattern
+from agentworld_core.world.modules.parsing import expect_kind_pattern, kind_matches, read_json
 from agentworld_core.world.modules.sandbox import DESCRIPTION, check_structure, custom_section
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
@@ -19,31 +19,36 @@ SUFFIX = ".description.json"
 
 _CUSTOM_SECTION_ID = 0
 _TEXT, _MAP, _NAMES = {"type": "string"}, {"type": "object"}, {"type": "array", "items": {"type": "string"}}
-_PARTS = {"about": _TEXT, "actions": _MAP, "events": _MAP, "rows": _NAMES}
-_OF_PAYLOAD = {
+_DESCRIPTION_KEYS = {"about": _TEXT, "actions": _MAP, "events": _MAP, "rows": _NAMES}
+_PAYLOAD_KEYWORDS = {
     "type": {"enum": ["object"]},
     "description": _TEXT,
     "properties": _MAP,
     "required": _NAMES,
     "additionalProperties": {"type": "boolean"},
 }
-_OF_FIELD = {"type": {}, "description": _TEXT, "default": {}, "enum": {"type": "array", "minItems": 1}}
-_INNER = {"array": "items", "object": "additionalProperties"}
+_FIELD_KEYWORDS = {"type": {}, "description": _TEXT, "default": {}, "enum": {"type": "array", "minItems": 1}}
+_ITEM_KEYWORDS = {"array": "items", "object": "additionalProperties"}
 
 
 def action_kinds(manifest: ModuleManifest) -> list[str]:
     """Return the action kinds that a module subscribes to. An entry that ends with ``*`` is a prefix pattern."""
-    return [kind for one in manifest.subscriptions if one.stage in ACTION_STAGES for kind in one.kinds]
+    return [
+        kind
+        for subscription in manifest.subscriptions
+        if subscription.stage in ACTION_STAGES
+        for kind in subscription.kinds
+    ]
 
 
-def take_payload(value: Value, field: str) -> dict[str, Any]:
+def parse_payload_schema(value: Value, field: str) -> dict[str, Any]:
     """Validate the JSON Schema of an action or event payload, and return it.
 
     Raises InvalidField if the schema is invalid or uses a keyword that clients do not support.
     """
-    schema = _take(value, field, _OF_PAYLOAD)
-    for name, one in schema.get("properties", {}).items():
-        _check_field(one, f"{field}.properties.{name}")
+    schema = _check_keywords(value, field, _PAYLOAD_KEYWORDS)
+    for name, field_schema in schema.get("properties", {}).items():
+        _check_field(field_schema, f"{field}.properties.{name}")
     for name in schema.get("required", ()):
         if name not in schema.get("properties", {}):
             raise InvalidField("is none of the properties", field=f"{field}.required", value=name)
@@ -52,23 +57,23 @@ def take_payload(value: Value, field: str) -> dict[str, Any]:
 
 def _check_field(value: Value, field: str) -> None:
     """Validate the JSON Schema of one payload field, including nested items and its default. Raises InvalidField."""
-    name = value.get("type") if isinstance(value, dict) else None
-    if isinstance(name, list) and name[1:] == ["null"]:
-        name = name[0]
-    words = dict[str, Any](_OF_FIELD)
-    if isinstance(name, str) and name in TYPES:
-        words |= {limit: {"type": "integer"} for limit in TYPES[name][2:4] if limit}
-        if name in _INNER:
-            words[_INNER[name]] = _MAP
+    type_name = value.get("type") if isinstance(value, dict) else None
+    if isinstance(type_name, list) and type_name[1:] == ["null"]:
+        type_name = type_name[0]
+    keywords = dict[str, Any](_FIELD_KEYWORDS)
+    if isinstance(type_name, str) and type_name in TYPES:
+        keywords |= {limit: {"type": "integer"} for limit in TYPES[type_name][2:4] if limit}
+        if type_name in _ITEM_KEYWORDS:
+            keywords[_ITEM_KEYWORDS[type_name]] = _MAP
     elif isinstance(value, dict) and "type" in value:
         remedy = f'use {", ".join(TYPES)}, or such as ["string", "null"]'
         raise InvalidField("no payload has this type", field=f"{field}.type", value=value["type"], remedy=remedy)
-    schema = _take(value, field, words)
-    least, most = TYPES[name][2:4] if isinstance(name, str) and name in TYPES else ("", "")
-    if least in schema and most in schema and schema[least] > schema[most]:
-        says = f"must be at least {schema[least]}"
-        raise InvalidField(says, field=f"{field}.{most}", value=schema[most])
-    for inner in _INNER.values():
+    schema = _check_keywords(value, field, keywords)
+    min_keyword, max_keyword = TYPES[type_name][2:4] if isinstance(type_name, str) and type_name in TYPES else ("", "")
+    if min_keyword in schema and max_keyword in schema and schema[min_keyword] > schema[max_keyword]:
+        message = f"must be at least {schema[min_keyword]}"
+        raise InvalidField(message, field=f"{field}.{max_keyword}", value=schema[max_keyword])
+    for inner in _ITEM_KEYWORDS.values():
         if inner in schema:
             _check_field(schema[inner], f"{field}.{inner}")
     if "default" in schema and not _all_fit(schema, [schema["default"]]):
@@ -83,7 +88,7 @@ def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
     """
     if "enum" in schema:
         return set(map(encode_value, values)) <= set(map(encode_value, schema["enum"]))
-    outer = {word: item for word, item in schema.items() if word not in _INNER.values()}
+    outer = {keyword: item for keyword, item in schema.items() if keyword not in _ITEM_KEYWORDS.values()}
     if not all(fits(outer, value) for value in values):
         return False
     containers = [value for value in values if value is not None]
@@ -94,45 +99,45 @@ def _all_fit(schema: Mapping[str, Any], values: list[Any]) -> bool:
     return True
 
 
-def _take(value: Value, field: str, words: Mapping[str, Any]) -> dict[str, Any]:
+def _check_keywords(value: Value, field: str, keywords: Mapping[str, Any]) -> dict[str, Any]:
     """Return the value if it is a map whose keys are all in ``keywords`` and whose values match the schemas there.
 
     Raises InvalidField otherwise.
     """
     if not isinstance(value, dict):
         raise InvalidField("must be an object", field=field, value=value)
-    for word, one in value.items():
-        if word not in words:
-            raise InvalidField("is not known here", field=f"{field}.{word}", remedy=f"use {', '.join(words)}")
-        if not fits(words[word], one):
-            raise InvalidField(f"must be {meaning(words[word])}", field=f"{field}.{word}", value=one)
+    for keyword, item in value.items():
+        if keyword not in keywords:
+            raise InvalidField("is not known here", field=f"{field}.{keyword}", remedy=f"use {', '.join(keywords)}")
+        if not fits(keywords[keyword], item):
+            raise InvalidField(f"must be {meaning(keywords[keyword])}", field=f"{field}.{keyword}", value=item)
     return value
 
 
-def described(code: bytes, manifest: dict[str, Any], text: bytes, *, file: str) -> tuple[bytes, dict[str, Any]]:
+def embed_description(code: bytes, manifest: dict[str, Any], text: bytes, *, file: str) -> tuple[bytes, dict[str, Any]]:
     """Validate a JSON description and append it to a module's code as a custom section.
 
     Returns the new code, and the manifest with the new ``wasm_hash``. A description that this function appended earlier
     is replaced. ``file`` names the description in errors. Raises InvalidField.
     """
-    said = _take(read_json(text, file), file, _PARTS)
+    description = _check_keywords(read_json(text, file), file, _DESCRIPTION_KEYS)
     kinds = action_kinds(parse_manifest(manifest))
     for part in ("actions", "events"):
-        for kind, schema in said.get(part, {}).items():
-            take_pattern(kind, f"{file}.{part}.{kind}")
-            take_payload(schema, f"{file}.{part}.{kind}")
+        for kind, schema in description.get(part, {}).items():
+            expect_kind_pattern(kind, f"{file}.{part}.{kind}")
+            parse_payload_schema(schema, f"{file}.{part}.{kind}")
             if part == "actions" and not any(kind_matches(pattern, kind) for pattern in kinds):
                 remedy = f"its manifest names {', '.join(kinds) or 'none'}"
                 raise InvalidField("is no action of the module", field=f"{file}.actions", value=kind, remedy=remedy)
     check_structure(code)
-    code = code.removesuffix(_section(custom_section(code, DESCRIPTION)))
+    code = code.removesuffix(_encode_section(custom_section(code, DESCRIPTION)))
     if custom_section(code, DESCRIPTION):
         raise InvalidField("the code has a description from elsewhere", field=file, remedy="remove one of them")
-    code += _section(json.dumps(said, ensure_ascii=False, separators=(",", ":")).encode())
+    code += _encode_section(json.dumps(description, ensure_ascii=False, separators=(",", ":")).encode())
     return code, {**manifest, "wasm_hash": content_id(code)}
 
 
-def _section(content: bytes) -> bytes:
+def _encode_section(content: bytes) -> bytes:
     """Encode the description section. Its size is padded to five LEB128 bytes, as WebAssembly allows."""
     body = bytes([len(DESCRIPTION)]) + DESCRIPTION + content
     padded_size = [(len(body) >> shift) & 0x7F | 0x80 for shift in range(0, 28, 7)] + [0]

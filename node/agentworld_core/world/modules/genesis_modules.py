@@ -24,12 +24,12 @@ from agentworld_core.world.modules.apply import (
     MODULE_EVENTS,
     MODULE_REGISTERED,
     Payload,
-    begin_state,
+    get_field,
+    initialize_module_state,
+    retain_code,
     split_artifact,
-    take,
-    use_code,
 )
-from agentworld_core.world.modules.change_sets import CAPS_DENIED, VERSION_CONFLICT, Shadow, parse_changes
+from agentworld_core.world.modules.change_sets import CAPS_DENIED, VERSION_CONFLICT, DryRun, parse_changes
 from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifest
 from agentworld_core.world.modules.sandbox import InvalidModule, Sandbox, check_exports
 from agentworld_core.world.modules.state_records import (
@@ -41,11 +41,11 @@ from agentworld_core.world.modules.state_records import (
 from agentworld_core.world.state import RULES, RulesRecord, StateDraft
 from agentworld_core.world.tree import Tree
 
-BEFORE_ALL = 0
+AT_GENESIS = 0
 """The tick and the proposal number that are recorded for the modules of the genesis."""
 
 
-def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, beside: Tree | None = None) -> None:
+def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, inherited: Tree | None = None) -> None:
     """Raise InvalidField unless the modules of a genesis are valid, sorted by id, and within the count and size limits.
 
     ``inherited`` is the state that a forked world starts from.
@@ -53,13 +53,13 @@ def check_modules(modules: Sequence[GenesisModule], field: str = "modules", *, b
     if len(modules) > MAX_GENESIS_MODULES:
         raise InvalidField(f"must be at most {MAX_GENESIS_MODULES}", field=field, value=len(modules))
     check_size(modules, field)
-    before = ""
+    previous_id = ""
     for index, module in enumerate(modules):
-        found = check_module(module, f"{field}[{index}]", beside=beside)
-        if found.module_id <= before:
-            says = f"must come after {before}: modules stand once, in order of their ids"
-            raise InvalidField(says, field=f"{field}[{index}].module_id", value=found.module_id)
-        before = found.module_id
+        manifest = check_module(module, f"{field}[{index}]", inherited=inherited)
+        if manifest.module_id <= previous_id:
+            message = f"must come after {previous_id}: modules stand once, in order of their ids"
+            raise InvalidField(message, field=f"{field}[{index}].module_id", value=manifest.module_id)
+        previous_id = manifest.module_id
 
 
 def check_size(modules: Sequence[GenesisModule], field: str) -> None:
@@ -75,7 +75,7 @@ def check_size(modules: Sequence[GenesisModule], field: str) -> None:
 
 
 def check_module(
-    module: GenesisModule, field: str, *, beside: Tree | None = None, sandbox: Sandbox | None = None
+    module: GenesisModule, field: str, *, inherited: Tree | None = None, sandbox: Sandbox | None = None
 ) -> ModuleManifest:
     """Validate one module for a genesis, and return its parsed manifest. Raises InvalidField.
 
@@ -93,28 +93,28 @@ def check_module(
             remedy="give the code that the manifest names, or the manifest of this code",
         )
     _check_code(module.code, manifest, field, sandbox)
-    _check_rest(module, manifest, field, beside or Tree.empty())
+    _check_with_dry_run(module, manifest, field, inherited or Tree.empty())
     return manifest
 
 
-def put_modules(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
+def install_modules(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
     """Register and activate validated modules in the initial state of a world.
 
     If the state is inherited and has another version of a module, the new version replaces it and keeps its state.
     """
-    has_some = draft.record(ManifestRecord) is not None
+    has_manifest = draft.record(ManifestRecord) is not None
     _put_artifacts(draft, modules)
     for module in modules:
         document = manifest_of(module, "modules")
-        _apply(draft, MODULE_REGISTERED, {"manifest": document, "proposal": BEFORE_ALL})
-        module_id, version = take(document, "module_id", str), take(document, "version", str)
-        if has_some:
-            _apply(draft, MODULE_ACTIVATED, {"module_id": module_id, "version": version})
+        _apply_event(draft, MODULE_REGISTERED, {"manifest": document, "proposal": AT_GENESIS})
+        module_id, version = get_field(document, "module_id", str), get_field(document, "version", str)
+        if has_manifest:
+            _apply_event(draft, MODULE_ACTIVATED, {"module_id": module_id, "version": version})
             continue
         draft.put(ActiveRecord(version), module_id)
-        use_code(draft, module_id)
-        begin_state(draft, module_id)
-    if not has_some:
+        retain_code(draft, module_id)
+        initialize_module_state(draft, module_id)
+    if not has_manifest:
         draft.put(ManifestRecord(active=len(modules)))
 
 
@@ -123,11 +123,11 @@ def with_new_version(manifest: dict[str, Value], state: Tree) -> dict[str, Value
 
     Returns None if the active version has the same manifest, apart from the version number.
     """
-    module_id, version = take(manifest, "module_id", str), take(manifest, "version", str)
+    module_id, version = get_field(manifest, "module_id", str), get_field(manifest, "version", str)
     active = ActiveRecord.read(state, module_id)
     if active is not None:
-        known = RegistryRecord.read(state, module_id, active.version)
-        if known is not None and known.manifest == {**manifest, "version": active.version}:
+        registration = RegistryRecord.read(state, module_id, active.version)
+        if registration is not None and registration.manifest == {**manifest, "version": active.version}:
             return None
         if RegistryRecord.read(state, module_id, version) is not None:
             version = next_version(active.version)
@@ -138,21 +138,21 @@ def with_new_version(manifest: dict[str, Value], state: Tree) -> dict[str, Value
 
 def next_version(version: str) -> str:
     """Return the next version string: 1.0.4 after 1.0.3. If it does not end in ``.NUMBER``, append ``.1``."""
-    before, _, last = version.rpartition(".")
-    return f"{before}.{int(last) + 1}" if before and last.isdecimal() else f"{version}.1"
+    prefix, _, last = version.rpartition(".")
+    return f"{prefix}.{int(last) + 1}" if prefix and last.isdecimal() else f"{version}.1"
 
 
 def _put_artifacts(draft: StateDraft, modules: Sequence[GenesisModule]) -> None:
     # modules may share code
     for artifact, code in {content_id(module.code): module.code for module in modules}.items():
-        known = draft.record(ArtifactRecord, artifact)
-        received = 0 if known is None else known.received
+        record = draft.record(ArtifactRecord, artifact)
+        received = 0 if record is None else record.received
         for piece in split_artifact(code)[received:]:
-            _apply(draft, ARTIFACT_PUT, piece)
+            _apply_event(draft, ARTIFACT_PUT, piece)
 
 
-def _apply(draft: StateDraft, kind: str, payload: Payload) -> None:
-    MODULE_EVENTS[kind](draft, WorldEvent(0, BEFORE_ALL, "", kind, payload), payload)
+def _apply_event(draft: StateDraft, kind: str, payload: Payload) -> None:
+    MODULE_EVENTS[kind](draft, WorldEvent(0, AT_GENESIS, "", kind, payload), payload)
 
 
 def _check_code(code: bytes, manifest: ModuleManifest, field: str, sandbox: Sandbox | None) -> None:
@@ -169,20 +169,20 @@ def _check_code(code: bytes, manifest: ModuleManifest, field: str, sandbox: Sand
         ) from error
 
 
-def _check_rest(module: GenesisModule, manifest: ModuleManifest, field: str, beside: Tree) -> None:
+def _check_with_dry_run(module: GenesisModule, manifest: ModuleManifest, field: str, inherited: Tree) -> None:
     """Dry-run a proposal that would register and activate the module, and raise InvalidField for its first error."""
-    document, draft = manifest_of(module, field), StateDraft(beside)
+    document, draft = manifest_of(module, field), StateDraft(inherited)
     draft.put(RulesRecord(RULES))  # the check of the genesis reports features that its version lacks
     _put_artifacts(draft, (module,))
     activation: dict[str, Value] = {"module_id": manifest.module_id, "version": manifest.version}
     changes = parse_changes({"register": [document], "activate": [activation]})
-    shadow = Shadow(draft=draft, changes=changes, sandbox=None, tick=BEFORE_ALL)
-    shadow.report()
-    for error in shadow.errors:
+    dry_run = DryRun(draft=draft, changes=changes, sandbox=None, tick=AT_GENESIS)
+    dry_run.report()
+    for error in dry_run.errors:
         match error:
             case {"code": str(code), "path": str(path), "message": str(message)}:
-                place = path.removeprefix(f"changes.register.{manifest.module_id}")
-                raise InvalidField(message, field=f"{field}{place}", remedy=_REMEDIES.get(code))
+                subpath = path.removeprefix(f"changes.register.{manifest.module_id}")
+                raise InvalidField(message, field=f"{field}{subpath}", remedy=_REMEDIES.get(code))
 
 
 _REMEDIES = {

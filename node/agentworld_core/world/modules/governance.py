@@ -31,30 +31,30 @@ from agentworld_core.world.modules.apply import (
     MAX_PIECE_BYTES,
     MAX_PIECES,
     Payload,
-    Produced,
+    PendingEvents,
+    get_field,
     put_piece,
     remove_artifact,
-    take,
 )
 from agentworld_core.world.modules.change_sets import (
     FAILED,
     ChangeSet,
-    Shadow,
+    DryRun,
     Withdrawal,
     administrators,
     parse_changes,
 )
 from agentworld_core.world.modules.parsing import (
     check_size,
-    take_choice,
-    take_export,
-    take_hash,
-    take_id,
-    take_list,
-    take_map,
-    take_number,
-    take_pattern,
-    take_text,
+    expect_choice,
+    expect_export_name,
+    expect_hash,
+    expect_id,
+    expect_int,
+    expect_kind_pattern,
+    expect_list,
+    expect_map,
+    expect_text,
 )
 from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
 from agentworld_core.world.modules.state_records import (
@@ -113,74 +113,74 @@ Check = Callable[[Any, str], object]
 """A validator that takes a field's value and name, and raises InvalidField or TooLarge if the value is invalid."""
 
 
-def _take_piece(value: Value, field: str) -> None:
+def _check_piece(value: Value, field: str) -> None:
     if not isinstance(value, bytes) or not value:
         raise InvalidField("must be bytes, at least one", field=field)
     if len(value) > MAX_PIECE_BYTES:
         raise TooLarge(f"{len(value)} bytes exceed the limit of {MAX_PIECE_BYTES}", field=field)
 
 
-def _take_changes(value: Value, field: str) -> None:
+def _check_changes(value: Value, field: str) -> None:
     check_size({"value": {"value": value}}, field, MAX_CHANGES_BYTES)
     parse_changes(value)
 
 
-def _take_kinds(value: Value, field: str) -> None:
-    for index, item in enumerate(take_list(value, field, least=1, most=MAX_GRANT_KINDS)):
-        take_pattern(item, f"{field}[{index}]")
+def _check_kinds(value: Value, field: str) -> None:
+    for index, item in enumerate(expect_list(value, field, minimum=1, maximum=MAX_GRANT_KINDS)):
+        expect_kind_pattern(item, f"{field}[{index}]")
 
 
-def _take_signers(value: Value, field: str) -> None:
-    for index, item in enumerate(take_list(value, field, most=MAX_SIGNERS)):
+def _check_signers(value: Value, field: str) -> None:
+    for index, item in enumerate(expect_list(value, field, maximum=MAX_SIGNERS)):
         if not is_key_id(item):
             raise InvalidField("must be a key id (32 lower-case hex digits)", field=f"{field}[{index}]")
 
 
-def _take_rules(value: Value, field: str) -> None:
+def _check_policy_rules(value: Value, field: str) -> None:
     check_size({"value": {"value": value}}, field, MAX_POLICY_BYTES)
-    for index, item in enumerate(take_list(value, field, most=MAX_POLICY_RULES)):
-        place = f"{field}[{index}]"
-        rule = take_map(item, place, needed=("effect", "module", "decision", "reason"))
-        take_pattern(rule["effect"], f"{place}.effect")
+    for index, item in enumerate(expect_list(value, field, maximum=MAX_POLICY_RULES)):
+        path = f"{field}[{index}]"
+        rule = expect_map(item, path, required=("effect", "module", "decision", "reason"))
+        expect_kind_pattern(rule["effect"], f"{path}.effect")
         if rule["module"] != ANY_MODULE:
-            take_id(rule["module"], f"{place}.module")
-        take_choice(rule["decision"], f"{place}.decision", (ALLOW, DENY))
-        take_text(rule["reason"], f"{place}.reason", most=MAX_REASON)
+            expect_id(rule["module"], f"{path}.module")
+        expect_choice(rule["decision"], f"{path}.decision", (ALLOW, DENY))
+        expect_text(rule["reason"], f"{path}.reason", maximum=MAX_REASON)
 
 
-def take_resource(value: Value, field: str) -> str:
+def expect_resource_name(value: Value, field: str) -> str:
     """Return the value if it is a resource name: 1 to 32 letters, digits or ``_``. Raises InvalidField otherwise."""
-    take_text(value, field, least=1, most=MAX_RESOURCE_KIND)
-    return take_export(value, field)
+    expect_text(value, field, minimum=1, maximum=MAX_RESOURCE_KIND)
+    return expect_export_name(value, field)
 
 
-_PROPOSAL: dict[str, Check] = {"proposal": partial(take_number, least=1, most=_MAX_NUMBER)}
+_PROPOSAL: dict[str, Check] = {"proposal": partial(expect_int, minimum=1, maximum=_MAX_NUMBER)}
 
 GOVERNANCE_FIELDS: dict[str, dict[str, Check]] = {
     ARTIFACT_PUT: {
-        "artifact": take_hash,
-        "index": partial(take_number, most=MAX_PIECES - 1),
-        "count": partial(take_number, least=1, most=MAX_PIECES),
-        "data": _take_piece,
+        "artifact": expect_hash,
+        "index": partial(expect_int, maximum=MAX_PIECES - 1),
+        "count": partial(expect_int, minimum=1, maximum=MAX_PIECES),
+        "data": _check_piece,
     },
-    ARTIFACT_REMOVE: {"artifact": take_hash},
-    PROPOSAL_CREATE: {"base": take_hash, "changes": _take_changes},
+    ARTIFACT_REMOVE: {"artifact": expect_hash},
+    PROPOSAL_CREATE: {"base": expect_hash, "changes": _check_changes},
     PROPOSAL_SHADOW: _PROPOSAL,
     PROPOSAL_APPROVE: _PROPOSAL,
     PROPOSAL_APPLY: _PROPOSAL,
-    PROPOSAL_REJECT: {**_PROPOSAL, "reason": partial(take_text, most=MAX_REASON)},
+    PROPOSAL_REJECT: {**_PROPOSAL, "reason": partial(expect_text, maximum=MAX_REASON)},
     CAPABILITY_GRANT: {
-        "capability": take_id,
-        "kinds": _take_kinds,
-        "expires_tick": partial(take_number, most=_MAX_NUMBER),
-        "signers": _take_signers,
+        "capability": expect_id,
+        "kinds": _check_kinds,
+        "expires_tick": partial(expect_int, maximum=_MAX_NUMBER),
+        "signers": _check_signers,
     },
-    CAPABILITY_REVOKE: {"capability": take_id},
-    POLICY_SET: {"rules": _take_rules},
+    CAPABILITY_REVOKE: {"capability": expect_id},
+    POLICY_SET: {"rules": _check_policy_rules},
     RESOURCE_GRANT: {
-        "agent_id": take_id,
-        "kind": take_resource,
-        "amount": partial(take_number, least=1, most=MAX_AMOUNT),
+        "agent_id": expect_id,
+        "kind": expect_resource_name,
+        "amount": partial(expect_int, minimum=1, maximum=MAX_AMOUNT),
     },
     EFFECT_SETTLE: {"receipt": parse_receipt},
 }
@@ -218,7 +218,7 @@ class GovernanceContext:
         """The party of each governance key. Empty unless the world is shared and has protocol version 3 or later."""
         return self.governance.parties if self.draft.rules >= ADMINISTRATORS else {}
 
-    def administers(self, key_id: str) -> bool:
+    def is_administrator(self, key_id: str) -> bool:
         """Return whether a key may grant, set policies and sign any effect receipt without a proposal."""
         if key_id not in self.governance.key_ids:
             return False
@@ -226,7 +226,7 @@ class GovernanceContext:
         return not self.parties or self.parties.get(key_id, "") in administrators(manifest.content)
 
 
-def govern(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
+def execute_governance_action(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> PendingEvents:
     """Validate a governance action and return its events, without applying them.
 
     Raises ActionRefused if the action is unauthorized or invalid. Raises SandboxMissing if a dry run has to check code
@@ -236,16 +236,16 @@ def govern(context: GovernanceContext, action: ActionEnvelope, payload: Payload)
     # Any agent may submit an effect receipt. It is authorized by the signature of the receipt itself.
     if kind != EFFECT_SETTLE and key_id not in context.governance.key_ids:
         raise ActionRefused("unauthorized", f"no governance key signs {kind}")
-    if kind in _WITHOUT_PROPOSAL and not context.administers(key_id):
+    if kind in _WITHOUT_PROPOSAL and not context.is_administrator(key_id):
         raise ActionRefused(
             "unauthorized", f"{kind} is for administrators in a shared world, and no proposal has made this party one"
         )
     return _HANDLERS[kind](context, action, payload)
 
 
-def _create(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
-    base = take(payload, "base", str)
-    _manifest_at(context, base)
+def _create_proposal(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> PendingEvents:
+    base = get_field(payload, "base", str)
+    _require_base_manifest(context, base)
     count = context.draft.record(ProposalCount) or ProposalCount()
     if count.open >= MAX_OPEN_PROPOSALS:
         raise ActionRefused("invalid_state", f"{count.open} proposals are open: apply or reject one first")
@@ -259,110 +259,110 @@ def _create(context: GovernanceContext, action: ActionEnvelope, payload: Payload
     return [(events.PROPOSAL_CREATED, created)]
 
 
-def _shadow(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> Produced:
-    number, record = _proposal(context, payload, (PROPOSED,))
-    _manifest_at(context, record.base)
-    changes = _changes(context, number)
+def _dry_run_proposal(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> PendingEvents:
+    number, record = _require_proposal(context, payload, (PROPOSED,))
+    _require_base_manifest(context, record.base)
+    changes = _read_changes(context, number)
     if context.sandbox is None and (changes.register or changes.upgrade):
         raise SandboxMissing("a proposal brings code that this node cannot check", field="proposal", value=number)
     parties = sorted(context.parties.values())
-    report = Shadow(
+    report = DryRun(
         draft=context.draft, changes=changes, sandbox=context.sandbox, tick=context.tick, parties=parties
     ).report()
-    _check_room(replace(record, report=report))
+    _check_proposal_size(replace(record, report=report))
     event: tuple[str, Payload] = (events.PROPOSAL_SHADOWED, {"proposal": number, "report": report})
     if report["status"] == FAILED:
         raise ActionRefused("shadow_failed", _first_error(report), instead=[event])
     return [event]
 
 
-def _approve(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
+def _approve_proposal(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> PendingEvents:
     """Return the event for an approval. Its field ``settled`` is true if the proposal now reaches the threshold."""
-    number, record = _proposal(context, payload, (SHADOWED,))
+    number, record = _require_proposal(context, payload, (SHADOWED,))
     key_id = key_id_of(action.public_key)
-    if action.actor_id in _people(record):
+    if action.actor_id in _signing_agents(record):
         raise ActionRefused("unauthorized", f"{action.actor_id} is the author of this proposal, or has approved it")
-    settled = _reached(context, [*_keys(record), key_id])
-    if key_id in _keys(record) and not settled and context.draft.rules >= APPROVALS_COUNT:
+    is_approved = _reaches_threshold(context, [*_signing_keys(record), key_id])
+    if key_id in _signing_keys(record) and not is_approved and context.draft.rules >= APPROVALS_COUNT:
         raise ActionRefused("unauthorized", "this key counts for the proposal already")
     approval: Payload = {"approver": action.actor_id, "key_id": key_id}
-    _check_room(replace(record, approvals=[*record.approvals, approval]))
-    return [(events.PROPOSAL_APPROVED, {"proposal": number, **approval, "settled": settled})]
+    _check_proposal_size(replace(record, approvals=[*record.approvals, approval]))
+    return [(events.PROPOSAL_APPROVED, {"proposal": number, **approval, "settled": is_approved})]
 
 
-def _apply(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> Produced:
+def _apply_proposal(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> PendingEvents:
     """Return the events that apply an approved proposal.
 
     The threshold and the dry run are checked again, because the keys and the state may have changed since the approval.
     """
-    number, record = _proposal(context, payload, (APPROVED,))
-    manifest = _manifest_at(context, record.base)
-    if not _reached(context, _keys(record)):
+    number, record = _require_proposal(context, payload, (APPROVED,))
+    manifest = _require_base_manifest(context, record.base)
+    if not _reaches_threshold(context, _signing_keys(record)):
         raise ActionRefused("unauthorized", "keys that signed for this proposal govern no longer")
-    changes = _changes(context, number)
-    report = Shadow(draft=context.draft, changes=changes, sandbox=None, tick=context.tick).report()
+    changes = _read_changes(context, number)
+    report = DryRun(draft=context.draft, changes=changes, sandbox=None, tick=context.tick).report()
     if report["status"] == FAILED:
         raise ActionRefused("shadow_failed", _first_error(report))
     version, content = changes.content_after(manifest)
-    found = manifest_hash(version, content)
-    produced: Produced = [(events.PROPOSAL_APPLIED, {"proposal": number, "manifest_hash": found})]
-    produced += [
+    new_hash = manifest_hash(version, content)
+    pending: PendingEvents = [(events.PROPOSAL_APPLIED, {"proposal": number, "manifest_hash": new_hash})]
+    pending += [
         (events.MODULE_REGISTERED, {"manifest": item.manifest, "proposal": number}) for item in changes.register
     ]
-    produced += [
+    pending += [
         (events.MODULE_UPGRADED, {"from_version": item.upgrade_from, "manifest": item.manifest, "proposal": number})
         for item in changes.upgrade
     ]
-    produced += [
+    pending += [
         (events.MODULE_ACTIVATED, {"module_id": item.module_id, "version": item.version}) for item in changes.activate
     ]
-    produced += [
+    pending += [
         (events.MODULE_DEACTIVATED, {"module_id": item.module_id, "reason": item.reason}) for item in changes.deactivate
     ]
-    produced += [(events.MODULE_ROLLED_BACK, _rolled_back(context, item)) for item in changes.rollback]
-    updated: Payload = {"version": version, "content": content, "manifest_hash": found}
-    return [*produced, (events.MANIFEST_UPDATED, updated)]
+    pending += [(events.MODULE_ROLLED_BACK, _rollback_payload(context, item)) for item in changes.rollback]
+    updated: Payload = {"version": version, "content": content, "manifest_hash": new_hash}
+    return [*pending, (events.MANIFEST_UPDATED, updated)]
 
 
-def _rolled_back(context: GovernanceContext, item: Withdrawal) -> Payload:
-    before = context.draft.record(PreviousRecord, item.module_id)
+def _rollback_payload(context: GovernanceContext, item: Withdrawal) -> Payload:
+    previous = context.draft.record(PreviousRecord, item.module_id)
     active = context.draft.record(ActiveRecord, item.module_id)
-    assert before is not None, "the shadow report has said so"
+    assert previous is not None, "the shadow report has said so"
     return {
         "module_id": item.module_id,
         "from_version": "" if active is None else active.version,
-        "to_version": before.version,
-        "since_tick": before.tick,
+        "to_version": previous.version,
+        "since_tick": previous.tick,
         "reason": item.reason,
     }
 
 
-def _reject(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
-    number, record = _proposal(context, payload, OPEN_STATES)
-    _check_room(replace(record, reason=take(payload, "reason", str)))
+def _reject_proposal(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> PendingEvents:
+    number, record = _require_proposal(context, payload, OPEN_STATES)
+    _check_proposal_size(replace(record, reason=get_field(payload, "reason", str)))
     rejection: Payload = {"proposal": number, "by": action.actor_id, "reason": payload["reason"]}
     return [(events.PROPOSAL_REJECTED, rejection)]
 
 
-def _revoke(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> Produced:
-    name = take(payload, "capability", str)
+def _revoke_capability(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> PendingEvents:
+    name = get_field(payload, "capability", str)
     if context.draft.record(CapabilityRecord, name) is None:
         raise ActionRefused("not_found", f"there is no capability {name}")
     return [(events.CAPABILITY_REVOKED, payload)]
 
 
-def _grant_resource(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> Produced:
-    agent_id, kind = take(payload, "agent_id", str), take(payload, "kind", str)
-    amount = take(payload, "amount", int)
+def _grant_resource(context: GovernanceContext, _action: ActionEnvelope, payload: Payload) -> PendingEvents:
+    agent_id, kind = get_field(payload, "agent_id", str), get_field(payload, "kind", str)
+    amount = get_field(payload, "amount", int)
     if context.draft.record(AgentRecord, agent_id) is None:
         raise ActionRefused("not_found", f"{agent_id} is not registered")
-    has = (context.draft.record(ResourceRecord, agent_id, kind) or ResourceRecord()).amount
-    if has + amount > MAX_AMOUNT:
+    balance = (context.draft.record(ResourceRecord, agent_id, kind) or ResourceRecord()).amount
+    if balance + amount > MAX_AMOUNT:
         raise ActionRefused("too_large", f"{agent_id} would have more than {MAX_AMOUNT} of {kind}")
     return [(events.RESOURCES_GRANTED, payload)]
 
 
-def _manifest_at(context: GovernanceContext, base: str) -> ManifestRecord:
+def _require_base_manifest(context: GovernanceContext, base: str) -> ManifestRecord:
     """Return the world's manifest. Raises ActionRefused if its hash is not ``base``, the base of a proposal."""
     manifest = context.draft.record(ManifestRecord) or ManifestRecord()
     if base != manifest.hash:
@@ -372,12 +372,14 @@ def _manifest_at(context: GovernanceContext, base: str) -> ManifestRecord:
     return manifest
 
 
-def _proposal(context: GovernanceContext, payload: Payload, states: Sequence[str]) -> tuple[int, ProposalRecord]:
+def _require_proposal(
+    context: GovernanceContext, payload: Payload, states: Sequence[str]
+) -> tuple[int, ProposalRecord]:
     """Return the number and record of the payload's proposal.
 
     Raises ActionRefused unless it is in one of ``states``.
     """
-    number = take(payload, "proposal", int)
+    number = get_field(payload, "proposal", int)
     record = context.draft.record(ProposalRecord, number)
     if record is None:
         raise ActionRefused("not_found", f"there is no proposal {number}")
@@ -386,7 +388,7 @@ def _proposal(context: GovernanceContext, payload: Payload, states: Sequence[str
     return number, record
 
 
-def _check_room(record: ProposalRecord) -> None:
+def _check_proposal_size(record: ProposalRecord) -> None:
     """Raise ActionRefused if a proposal record is too large for a state value, which would make the whole block
     fail.
     """
@@ -394,7 +396,7 @@ def _check_room(record: ProposalRecord) -> None:
         raise ActionRefused("too_large", f"the proposal would have more than {MAX_VALUE_BYTES} bytes")
 
 
-def _changes(context: GovernanceContext, number: int) -> ChangeSet:
+def _read_changes(context: GovernanceContext, number: int) -> ChangeSet:
     record = context.draft.record(ChangesRecord, number)
     assert record is not None, "an open proposal has its changes"
     return parse_changes(record.changes)
@@ -407,15 +409,15 @@ def _first_error(report: Payload) -> str:
     raise AssertionError("a failed report has errors")
 
 
-def _people(record: ProposalRecord) -> list[str]:
+def _signing_agents(record: ProposalRecord) -> list[str]:
     return [record.author, *(str(item["approver"]) for item in record.approvals)]
 
 
-def _keys(record: ProposalRecord) -> list[str]:
+def _signing_keys(record: ProposalRecord) -> list[str]:
     return [record.key_id, *(str(item["key_id"]) for item in record.approvals)]
 
 
-def _reached(context: GovernanceContext, key_ids: Sequence[str]) -> bool:
+def _reaches_threshold(context: GovernanceContext, key_ids: Sequence[str]) -> bool:
     return len({key for key in key_ids if key in context.governance.key_ids}) >= context.governance.threshold
 
 
@@ -427,7 +429,7 @@ def _reached(context: GovernanceContext, key_ids: Sequence[str]) -> bool:
 # to the modules. Modules cannot refuse a receipt, because it reports something that has already happened.
 
 
-def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> Produced:
+def _settle_effect(context: GovernanceContext, action: ActionEnvelope, payload: Payload) -> PendingEvents:
     """Validate the receipt in an ``effect.settle`` action, and return the event that settles its effect.
 
     Raises ActionRefused with one of these codes:
@@ -449,12 +451,12 @@ def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload
         raise ActionRefused("not_found", f"receipt.intent: there has been no effect {number}")
     effect = context.draft.record(EffectRecord, number)
     if effect is None:
-        raise _closed(receipt, context.tick)
+        raise _closed_effect_error(receipt, context.tick)
     for name in ("kind", "params_hash", "expires_tick"):
         if getattr(receipt, name) != getattr(effect, name):
             raise ActionRefused("hash_mismatch", f"receipt.{name}: is not that of effect {number}")
     grant = context.draft.record(CapabilityRecord, effect.cap_ref)
-    if not context.administers(key_id) and (grant is None or key_id not in grant.signers):
+    if not context.is_administrator(key_id) and (grant is None or key_id not in grant.signers):
         if context.parties:
             raise ActionRefused("unauthorized", f"receipt.public_key: no administrator or signer of {effect.cap_ref}")
         raise ActionRefused("unauthorized", f"receipt.public_key: {effect.cap_ref} does not name {key_id}")
@@ -472,44 +474,44 @@ def _settle(context: GovernanceContext, action: ActionEnvelope, payload: Payload
     return [(events.EFFECT_SETTLED, settled)]
 
 
-def _closed(receipt: EffectReceipt, tick: int) -> ActionRefused:
+def _closed_effect_error(receipt: EffectReceipt, tick: int) -> ActionRefused:
     """Return the refusal for a receipt whose effect is not pending.
 
     The state keeps no record of closed effects, so the reason is inferred from the receipt's expiry tick.
     """
     if receipt.expires_tick and tick > receipt.expires_tick:
-        says = f"receipt.expires_tick: effect {receipt.intent} has expired, or was settled before"
-        return ActionRefused("expired", says)
+        message = f"receipt.expires_tick: effect {receipt.intent} has expired, or was settled before"
+        return ActionRefused("expired", message)
     return ActionRefused("already_settled", f"receipt.intent: effect {receipt.intent} has its receipt")
 
 
-def expired(tree: Tree, tick: int) -> Iterator[tuple[str, Payload]]:
+def expired_effect_events(tree: Tree, tick: int) -> Iterator[tuple[str, Payload]]:
     """Yield an ``effect.expired`` event for each pending effect that expired before ``tick``, in order of expiry."""
     count = EffectCount.read(tree)
     if count is None or not count.pending:
         return
     for key, _ in tree.items(b"effect-due/"):
-        last, number = map(int, key.split(b"/")[1:])
-        if last >= tick:
+        expires_tick, number = map(int, key.split(b"/")[1:])
+        if expires_tick >= tick:
             return
         effect = EffectRecord.read(tree, number)
         if effect is not None:
-            about: Payload = {"module_id": effect.module_id, "kind": effect.kind, "ref": effect.ref}
-            yield events.EFFECT_EXPIRED, {"intent": number, **about, "expires_tick": last}
+            details: Payload = {"module_id": effect.module_id, "kind": effect.kind, "ref": effect.ref}
+            yield events.EFFECT_EXPIRED, {"intent": number, **details, "expires_tick": expires_tick}
 
 
-_HANDLERS: dict[str, Callable[[GovernanceContext, ActionEnvelope, Payload], Produced]] = {
+_HANDLERS: dict[str, Callable[[GovernanceContext, ActionEnvelope, Payload], PendingEvents]] = {
     ARTIFACT_PUT: lambda context, _action, payload: put_piece(context.draft, payload),
     ARTIFACT_REMOVE: lambda context, _action, payload: remove_artifact(context.draft, payload),
-    PROPOSAL_CREATE: _create,
-    PROPOSAL_SHADOW: _shadow,
-    PROPOSAL_APPROVE: _approve,
-    PROPOSAL_APPLY: _apply,
-    PROPOSAL_REJECT: _reject,
+    PROPOSAL_CREATE: _create_proposal,
+    PROPOSAL_SHADOW: _dry_run_proposal,
+    PROPOSAL_APPROVE: _approve_proposal,
+    PROPOSAL_APPLY: _apply_proposal,
+    PROPOSAL_REJECT: _reject_proposal,
     CAPABILITY_GRANT: lambda _context, _action, payload: [(events.CAPABILITY_GRANTED, payload)],
-    CAPABILITY_REVOKE: _revoke,
+    CAPABILITY_REVOKE: _revoke_capability,
     POLICY_SET: lambda _context, _action, payload: [(events.POLICY_SET, payload)],
     RESOURCE_GRANT: _grant_resource,
-    EFFECT_SETTLE: _settle,
+    EFFECT_SETTLE: _settle_effect,
 }
 GOVERNANCE_KINDS = frozenset(_HANDLERS)

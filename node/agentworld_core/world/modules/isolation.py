@@ -16,7 +16,7 @@ from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.world.modules.manifest import ModuleManifest
 from agentworld_core.world.modules.output import MAX_NOTES, ModuleFailed
-from agentworld_core.world.modules.parsing import take_list, take_map, take_text
+from agentworld_core.world.modules.parsing import expect_list, expect_map, expect_text
 
 RULE_ENTRY = "reduce_rule"
 MAX_ISOLATED_RULES = 1024
@@ -29,9 +29,9 @@ BLOCK_LIMIT_CODES = ("call_rate_exceeded", "step_limit_exceeded")
 def parse_rule_names(module: ModuleManifest, data: bytes) -> list[str]:
     """Return the names of the rules that a module has listed. Raises ModuleFailed if the list is invalid."""
     try:
-        output = take_map(decode_value(data, limit=module.limits.max_output_bytes), "output", needed=("rules",))
-        names = take_list(output["rules"], "rules", most=MAX_ISOLATED_RULES)
-        return [take_text(name, "rules", most=MAX_NOTES) for name in names]
+        output = expect_map(decode_value(data, limit=module.limits.max_output_bytes), "output", required=("rules",))
+        names = expect_list(output["rules"], "rules", maximum=MAX_ISOLATED_RULES)
+        return [expect_text(name, "rules", maximum=MAX_NOTES) for name in names]
     except (InvalidField, MalformedEncoding) as error:
         raise ModuleFailed("invalid_output") from error
 

@@ -19,11 +19,11 @@ def warm_up(tree: Tree, sandbox: Sandbox) -> int:
     table = open_table(tree)
     modules = () if table is None else table.modules
     for module in modules:
-        load(tree, sandbox, module)
+        load_module(tree, sandbox, module)
     return len(modules)
 
 
-def load(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
+def load_module(tree: Tree, sandbox: Sandbox, module: ModuleManifest) -> None:
     """Load a module's code from the state into the sandbox, unless it is already loaded.
 
     Raises SandboxFault if the code is missing from the state or the sandbox rejects it.

@@ -16,16 +16,16 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.messages import MAX_MANIFEST_BYTES
 from agentworld_core.world.modules.parsing import (
-    take_choice,
-    take_export,
-    take_hash,
-    take_id,
-    take_list,
-    take_map,
-    take_number,
-    take_pattern,
-    take_text,
-    take_version,
+    expect_choice,
+    expect_export_name,
+    expect_hash,
+    expect_id,
+    expect_int,
+    expect_kind_pattern,
+    expect_list,
+    expect_map,
+    expect_text,
+    expect_version,
 )
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import ALLOC, MEMORY
@@ -46,7 +46,7 @@ ACTION_STAGES = (PRE_ACTION, POST_ACTION)
 MAX_SUBSCRIPTIONS = 16
 MAX_KINDS = 16
 MAX_CAPS = 16
-_ANY_NUMBER = 2**63 - 1
+_MAX_INT64 = 2**63 - 1
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -143,60 +143,60 @@ def parse_manifest(value: Value, field: str = "manifest", *, rules: int = RULES)
         raise InvalidField("must hold text, whole numbers, booleans, lists and maps only", field=field) from error
     if size > MAX_MANIFEST_BYTES:
         raise InvalidField(f"{size} bytes exceed the limit of {MAX_MANIFEST_BYTES}", field=field)
-    given = take_map(value, field, needed=_NEEDED, optional=_OPTIONAL)
-    take_choice(given["interface_version"], f"{field}.interface_version", (INTERFACE_VERSION,))
-    kind = take_choice(given["kind"], f"{field}.kind", ENTRIES)
-    exports = take_list(given["exports"], f"{field}.exports", least=1, most=MAX_KINDS)
-    names = tuple(take_export(item, f"{field}.exports[{index}]") for index, item in enumerate(exports))
+    document = expect_map(value, field, required=_REQUIRED, optional=_OPTIONAL)
+    expect_choice(document["interface_version"], f"{field}.interface_version", (INTERFACE_VERSION,))
+    kind = expect_choice(document["kind"], f"{field}.kind", ENTRIES)
+    exports = expect_list(document["exports"], f"{field}.exports", minimum=1, maximum=MAX_KINDS)
+    names = tuple(expect_export_name(item, f"{field}.exports[{index}]") for index, item in enumerate(exports))
     if ENTRIES[kind] not in names:
         raise InvalidField(f"must name {ENTRIES[kind]}, the entry of a {kind}", field=f"{field}.exports")
-    limits = _limits(given.get("limits", {}), f"{field}.limits", rules)
+    limits = _parse_limits(document.get("limits", {}), f"{field}.limits", rules)
     if limits.max_batch and BATCH_ENTRIES[kind] not in names:
         raise InvalidField(
             f"must name {BATCH_ENTRIES[kind]}, the entry for batches of a {kind}, or limits.max_batch must be 0",
             field=f"{field}.exports",
         )
-    subscriptions = take_list(given.get("subscriptions", []), f"{field}.subscriptions", most=MAX_SUBSCRIPTIONS)
-    caps = take_list(given.get("required_caps", []), f"{field}.required_caps", most=MAX_CAPS)
+    subscriptions = expect_list(document.get("subscriptions", []), f"{field}.subscriptions", maximum=MAX_SUBSCRIPTIONS)
+    caps = expect_list(document.get("required_caps", []), f"{field}.required_caps", maximum=MAX_CAPS)
     return ModuleManifest(
-        module_id=take_id(given["module_id"], f"{field}.module_id"),
-        name=take_text(given["name"], f"{field}.name", least=1, most=128),
-        version=take_version(given["version"], f"{field}.version"),
+        module_id=expect_id(document["module_id"], f"{field}.module_id"),
+        name=expect_text(document["name"], f"{field}.name", minimum=1, maximum=128),
+        version=expect_version(document["version"], f"{field}.version"),
         kind=kind,
-        role=take_choice(given.get("role", "domain"), f"{field}.role", ROLES),
-        wasm_hash=take_hash(given["wasm_hash"], f"{field}.wasm_hash"),
+        role=expect_choice(document.get("role", "domain"), f"{field}.role", ROLES),
+        wasm_hash=expect_hash(document["wasm_hash"], f"{field}.wasm_hash"),
         exports=names,
         subscriptions=tuple(
-            _subscription(item, f"{field}.subscriptions[{index}]") for index, item in enumerate(subscriptions)
+            _parse_subscription(item, f"{field}.subscriptions[{index}]") for index, item in enumerate(subscriptions)
         ),
-        required_caps=tuple(take_id(item, f"{field}.required_caps[{index}]") for index, item in enumerate(caps)),
+        required_caps=tuple(expect_id(item, f"{field}.required_caps[{index}]") for index, item in enumerate(caps)),
         limits=limits,
     )
 
 
-def _limits(value: Value, field: str, rules: int) -> ModuleLimits:
+def _parse_limits(value: Value, field: str, rules: int) -> ModuleLimits:
     names = [item.name for item in fields(ModuleLimits) if rules >= ROWS or item.name != "max_rows"]
-    given = take_map(value, field, needed=(), optional=names)
-    found = {name: take_number(item, f"{field}.{name}", most=_ANY_NUMBER) for name, item in given.items()}
-    return ModuleLimits(**found)
+    document = expect_map(value, field, required=(), optional=names)
+    limits = {name: expect_int(item, f"{field}.{name}", maximum=_MAX_INT64) for name, item in document.items()}
+    return ModuleLimits(**limits)
 
 
-def _subscription(value: Value, field: str) -> Subscription:
-    given = take_map(value, field, needed=(), optional=("event_kinds", "action_kinds", "stage", "filters"))
-    if ("event_kinds" in given) == ("action_kinds" in given):
+def _parse_subscription(value: Value, field: str) -> Subscription:
+    document = expect_map(value, field, required=(), optional=("event_kinds", "action_kinds", "stage", "filters"))
+    if ("event_kinds" in document) == ("action_kinds" in document):
         raise InvalidField("must have either event_kinds or action_kinds", field=field)
-    name = "event_kinds" if "event_kinds" in given else "action_kinds"
-    kinds = take_list(given[name], f"{field}.{name}", least=1, most=MAX_KINDS)
+    name = "event_kinds" if "event_kinds" in document else "action_kinds"
+    kinds = expect_list(document[name], f"{field}.{name}", minimum=1, maximum=MAX_KINDS)
     stages = (POST_EVENT,) if name == "event_kinds" else ACTION_STAGES
-    filters = given.get("filters")
+    filters = document.get("filters")
     return Subscription(
-        kinds=tuple(take_pattern(item, f"{field}.{name}[{index}]") for index, item in enumerate(kinds)),
-        stage=take_choice(given.get("stage", stages[0]), f"{field}.stage", stages),
+        kinds=tuple(expect_kind_pattern(item, f"{field}.{name}[{index}]") for index, item in enumerate(kinds)),
+        stage=expect_choice(document.get("stage", stages[0]), f"{field}.stage", stages),
         filter=parse_filter([] if filters is None else filters, f"{field}.filters"),
     )
 
 
-_NEEDED = ("module_id", "name", "version", "kind", "wasm_hash", "interface_version", "exports")
+_REQUIRED = ("module_id", "name", "version", "kind", "wasm_hash", "interface_version", "exports")
 _OPTIONAL = ("role", "subscriptions", "required_caps", "limits")
 
 
@@ -238,14 +238,14 @@ class Filter:
 
     def matches(self, document: Value) -> bool:
         """Return whether the document of an action or event passes the filter."""
-        if not all(_holds(rule, document) for rule in self.every):
+        if not all(_rule_matches(rule, document) for rule in self.every):
             return False
-        return not self.some or any(_holds(rule, document) for rule in self.some)
+        return not self.some or any(_rule_matches(rule, document) for rule in self.some)
 
 
 def glob_fuel(rule: Rule, document: Value) -> int:
     """Return the fuel of a glob rule for a document: one unit for each character comparison that it may need."""
-    text = _follow(document, rule.path)
+    text = _resolve_pointer(document, rule.path)
     if type(text) is not str or len(text) > MAX_GLOB_TEXT:
         return 0
     return len(str(rule.operand)) * (len(text) + GLOB_CHARACTER_FUEL)
@@ -254,20 +254,22 @@ def glob_fuel(rule: Rule, document: Value) -> int:
 def parse_filter(value: Value, field: str) -> Filter:
     """Parse a filter: a list of rules, or a map with ``all`` and ``any``. Raises InvalidField with the field's path."""
     if isinstance(value, list):
-        return Filter(every=_rules(value, field))
-    group = take_map(value, field, needed=(), optional=("all", "any"))
+        return Filter(every=_parse_rules(value, field))
+    group = expect_map(value, field, required=(), optional=("all", "any"))
     if not group:
         raise InvalidField("must be a list of rules, or a map with all or any", field=field)
-    return Filter(_rules(group.get("all", []), f"{field}.all"), _rules(group.get("any", []), f"{field}.any"))
+    return Filter(
+        _parse_rules(group.get("all", []), f"{field}.all"), _parse_rules(group.get("any", []), f"{field}.any")
+    )
 
 
-def _rules(value: Value, field: str) -> tuple[Rule, ...]:
-    items = take_list(value, field, most=MAX_RULES)
-    return tuple(_rule(item, f"{field}[{index}]") for index, item in enumerate(items))
+def _parse_rules(value: Value, field: str) -> tuple[Rule, ...]:
+    items = expect_list(value, field, maximum=MAX_RULES)
+    return tuple(_parse_rule(item, f"{field}[{index}]") for index, item in enumerate(items))
 
 
-def _rule(value: Value, field: str) -> Rule:
-    rule = take_map(value, field, needed=("path",), optional=_OPERATORS)
+def _parse_rule(value: Value, field: str) -> Rule:
+    rule = expect_map(value, field, required=("path",), optional=_OPERATORS)
     operators = [name for name in rule if name != "path"]
     if len(operators) != 1:
         raise InvalidField(f"must have exactly one of {', '.join(_OPERATORS)}", field=field)
@@ -276,15 +278,15 @@ def _rule(value: Value, field: str) -> Rule:
     if operator in _ORDERED and type(operand) is not int:
         raise InvalidField("must be a whole number", field=f"{field}.{operator}")
     if operator == "glob" or isinstance(operand, str):
-        take_text(operand, f"{field}.{operator}", most=MAX_OPERAND_LENGTH)
+        expect_text(operand, f"{field}.{operator}", maximum=MAX_OPERAND_LENGTH)
     elif operand is not None and type(operand) not in (bool, int):
         raise InvalidField("must be null, a boolean, a whole number or text", field=f"{field}.{operator}")
-    return Rule(_pointer(rule["path"], f"{field}.path"), operator, operand)
+    return Rule(_parse_pointer(rule["path"], f"{field}.path"), operator, operand)
 
 
-def _pointer(value: Value, field: str) -> tuple[str, ...]:
+def _parse_pointer(value: Value, field: str) -> tuple[str, ...]:
     """Parse a JSON Pointer (RFC 6901) into its unescaped reference tokens."""
-    pointer = take_text(value, field, most=MAX_POINTER_LENGTH)
+    pointer = expect_text(value, field, maximum=MAX_POINTER_LENGTH)
     if pointer == "":
         return ()
     tokens = pointer.split("/")
@@ -299,39 +301,39 @@ def _is_token(token: str) -> bool:
     return "~" not in token.replace("~0", "").replace("~1", "")
 
 
-def _follow(document: Value, path: tuple[str, ...]) -> Any:
+def _resolve_pointer(document: Value, path: tuple[str, ...]) -> Any:
     """Return the value at a path in a document, or ``_MISSING`` if there is none."""
-    found: Any = document
+    value: Any = document
     for token in path:
-        if isinstance(found, dict) and token in found:
-            found = found[token]
-        elif isinstance(found, list) and _is_index(token) and int(token) < len(found):
-            found = found[int(token)]
+        if isinstance(value, dict) and token in value:
+            value = value[token]
+        elif isinstance(value, list) and _is_index(token) and int(token) < len(value):
+            value = value[int(token)]
         else:
             return _MISSING
-    return found
+    return value
 
 
 def _is_index(text: str) -> bool:
     return len(text) < 10 and text.isascii() and text.isdigit() and (text == "0" or text[0] != "0")
 
 
-def _holds(rule: Rule, document: Value) -> bool:
-    found = _follow(document, rule.path)
-    return found is not _MISSING and _COMPARE[rule.operator](found, rule.operand)
+def _rule_matches(rule: Rule, document: Value) -> bool:
+    value = _resolve_pointer(document, rule.path)
+    return value is not _MISSING and _COMPARE[rule.operator](value, rule.operand)
 
 
-def _equal(found: Any, operand: Any) -> bool:
+def _equal(value: Any, operand: Any) -> bool:
     # True equals 1 in Python, but not in a document.
-    return type(found) is type(operand) and found == operand
+    return type(value) is type(operand) and value == operand
 
 
-def _glob(found: Any, pattern: Any) -> bool:
-    return type(found) is str and len(found) <= MAX_GLOB_TEXT and glob_matches(pattern, found)
+def _glob(value: Any, pattern: Any) -> bool:
+    return type(value) is str and len(value) <= MAX_GLOB_TEXT and glob_matches(pattern, value)
 
 
 def _ordered(compare: Callable[[int, int], bool]) -> Callable[[Any, Any], bool]:
-    return lambda found, operand: type(found) is int and compare(found, operand)
+    return lambda value, operand: type(value) is int and compare(value, operand)
 
 
 _COMPARE: dict[str, Callable[[Any, Any], bool]] = {

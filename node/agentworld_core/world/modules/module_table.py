@@ -23,9 +23,16 @@ from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRe
 from agentworld_core.world.state import BeatRecord
 from agentworld_core.world.tree import Tree
 
-ANY = "*"
-_TABLES_KEPT = 16
-_BY_NAME = (STEP_BEAT, MODULE_STATE_UPDATED, MODULE_ROWS_CHANGED, MODULE_CALL_FAILED, POLICY_DECIDED, RULE_DECIDED)
+CATCH_ALL = "*"
+_TABLE_CACHE_SIZE = 16
+_EXCLUDED_FROM_CATCH_ALL = (
+    STEP_BEAT,
+    MODULE_STATE_UPDATED,
+    MODULE_ROWS_CHANGED,
+    MODULE_CALL_FAILED,
+    POLICY_DECIDED,
+    RULE_DECIDED,
+)
 """Event kinds that a subscription to ``*`` does not match.
 
 A subscription to beats makes an idle world produce blocks, which the author of a catch-all does not expect. The other
@@ -33,7 +40,7 @@ kinds report on module calls, so two catch-all modules would keep triggering eac
 """
 
 # Modules, each with the filters of its matching subscriptions.
-Called = tuple[tuple[ModuleManifest, tuple[Filter, ...]], ...]
+Subscribers = tuple[tuple[ModuleManifest, tuple[Filter, ...]], ...]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -45,20 +52,20 @@ class ModuleTable:
     #: for each stage, an index from kind patterns to (module index, subscription index)
     subscriptions: Mapping[str, KindIndex[tuple[int, int]]]
 
-    def called_for(self, stage: str, kinds: Sequence[str]) -> Called:
+    def subscribers_of(self, stage: str, kinds: Sequence[str]) -> Subscribers:
         """Return the modules that subscribe to any of these kinds at a stage, each with its filters.
 
         A module is called if any of its filters matches. Its filters are empty if it has a subscription without a
         filter.
         """
-        index, catch_all = self.subscriptions[stage], kinds[0] not in _BY_NAME
+        index, catch_all = self.subscriptions[stage], kinds[0] not in _EXCLUDED_FROM_CATCH_ALL
         positions = {position for kind in kinds for position in index.find(kind, include_catch_all=catch_all)}
-        called = []
+        subscribers = []
         for module_position, group in groupby(sorted(positions), key=itemgetter(0)):
             module = self.modules[module_position]
             filters = tuple([module.subscriptions[position].filter for _, position in group])
-            called.append((module, filters if all(one.every or one.some for one in filters) else ()))
-        return tuple(called)
+            subscribers.append((module, filters if all(item.every or item.some for item in filters) else ()))
+        return tuple(subscribers)
 
     def handles(self, action_kind: str) -> bool:
         """Return whether a module subscribes to this action kind by name or by prefix; ``*`` does not count.
@@ -76,29 +83,29 @@ def _handles(table: ModuleTable, kind: str) -> bool:
 @lru_cache(maxsize=2)  # called several times in each step
 def open_table(tree: Tree) -> ModuleTable | None:
     """Return the table of the active modules of a state, or None if no module is active."""
-    found = []
+    records = []
     for key, data in tree.items(ActiveRecord.key("")):
         module_id = key.decode().partition("/")[2]
         record = tree.get(RegistryRecord.key(module_id, ActiveRecord.decode(data).version))
         if record is None:
             raise MalformedEncoding("an active module is not registered", field="state", value=key.decode())
-        found.append(record)
-    return _table(tuple(found)) if found else None
+        records.append(record)
+    return _build_table(tuple(records)) if records else None
 
 
 def last_beat(tree: Tree) -> BeatRecord | None:
     """Return the record of the last beat, or None if the world has no beats or no active module subscribes to them."""
     table = open_table(tree)
-    return BeatRecord.read(tree) if table is not None and table.called_for(POST_EVENT, (STEP_BEAT,)) else None
+    return BeatRecord.read(tree) if table is not None and table.subscribers_of(POST_EVENT, (STEP_BEAT,)) else None
 
 
-@lru_cache(maxsize=_TABLES_KEPT)
-def _table(records: tuple[bytes, ...]) -> ModuleTable:
+@lru_cache(maxsize=_TABLE_CACHE_SIZE)
+def _build_table(records: tuple[bytes, ...]) -> ModuleTable:
     """Build the table from encoded registry records. The cache reuses it while the same modules are active."""
     modules = [parse_manifest(RegistryRecord.decode(record).manifest) for record in records]
     subscriptions = [item for module in modules for item in module.subscriptions if item.stage in ACTION_STAGES]
     # A subscription to ``*`` matches the existing action kinds, but does not introduce custom ones.
-    patterns = {pattern for item in subscriptions for pattern in item.kinds if pattern != ANY}
+    patterns = {pattern for item in subscriptions for pattern in item.kinds if pattern != CATCH_ALL}
     indexes = {stage: _index_subscriptions(modules, stage) for stage in (*ACTION_STAGES, POST_EVENT)}
     return ModuleTable(tuple(modules), tuple(sorted(patterns)), indexes)
 

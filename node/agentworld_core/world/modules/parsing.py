@@ -36,7 +36,7 @@ def read_json(text: str | bytes, field: str) -> Value:
     return value
 
 
-def check_size(document: Value, field: str, most: int) -> None:
+def check_size(document: Value, field: str, max_bytes: int) -> None:
     """Raise TooLarge if a document's encoding exceeds ``max_bytes``, and InvalidField if it is nested too deeply.
 
     Callers wrap the document in as many maps as it will have around it in an event or in the state. Otherwise the
@@ -46,91 +46,93 @@ def check_size(document: Value, field: str, most: int) -> None:
         size = len(encode_value(document))
     except MalformedEncoding as error:
         raise InvalidField("is nested too deep", field=field) from error
-    if size > most:
-        raise TooLarge(f"{size} bytes exceed the limit of {most}", field=field)
+    if size > max_bytes:
+        raise TooLarge(f"{size} bytes exceed the limit of {max_bytes}", field=field)
 
 
-def take_map(value: Value, field: str, *, needed: Collection[str], optional: Collection[str] = ()) -> dict[str, Any]:
+def expect_map(
+    value: Value, field: str, *, required: Collection[str], optional: Collection[str] = ()
+) -> dict[str, Any]:
     """Return the value if it is a map with all required keys and no unknown keys. Raises InvalidField otherwise."""
     if not isinstance(value, dict):
         raise InvalidField("must be a map", field=field)
-    for name in needed:
+    for name in required:
         if name not in value:
-            first = min(other for other in needed if other not in value)
+            first = min(other for other in required if other not in value)
             raise InvalidField("is missing", field=f"{field}.{first}")
     for name in value:
-        if name not in needed and name not in optional:
+        if name not in required and name not in optional:
             raise InvalidField("is not a known field", field=f"{field}.{name[:64]}")
     return value
 
 
-def take_list(value: Value, field: str, *, most: int, least: int = 0) -> list[Any]:
+def expect_list(value: Value, field: str, *, maximum: int, minimum: int = 0) -> list[Any]:
     """Return the value if it is a list of ``minimum`` to ``maximum`` items. Raises InvalidField otherwise."""
-    if not isinstance(value, list) or not least <= len(value) <= most:
-        raise InvalidField(f"must be a list of {least} to {most} items", field=field)
+    if not isinstance(value, list) or not minimum <= len(value) <= maximum:
+        raise InvalidField(f"must be a list of {minimum} to {maximum} items", field=field)
     return value
 
 
-def take_text(value: Value, field: str, *, most: int, least: int = 0) -> str:
+def expect_text(value: Value, field: str, *, maximum: int, minimum: int = 0) -> str:
     """Return the value if it is a string of ``minimum`` to ``maximum`` characters. Raises InvalidField otherwise."""
-    if not isinstance(value, str) or not least <= len(value) <= most:
-        raise InvalidField(f"must be text of {least} to {most} characters", field=field)
+    if not isinstance(value, str) or not minimum <= len(value) <= maximum:
+        raise InvalidField(f"must be text of {minimum} to {maximum} characters", field=field)
     return value
 
 
-def take_number(value: Value, field: str, *, most: int, least: int = 0) -> int:
+def expect_int(value: Value, field: str, *, maximum: int, minimum: int = 0) -> int:
     """Return the value if it is an integer from ``minimum`` to ``maximum``. Raises InvalidField otherwise."""
-    if type(value) is not int or not least <= value <= most:
-        raise InvalidField(f"must be a whole number from {least} to {most}", field=field)
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise InvalidField(f"must be a whole number from {minimum} to {maximum}", field=field)
     return value
 
 
-def take_choice(value: Value, field: str, choices: Collection[str]) -> str:
+def expect_choice(value: Value, field: str, choices: Collection[str]) -> str:
     """Return the value if it is one of the given strings. Raises InvalidField otherwise."""
     if not isinstance(value, str) or value not in choices:
         raise InvalidField(f"must be one of {', '.join(sorted(choices))}", field=field)
     return value
 
 
-def take_id(value: Value, field: str) -> str:
+def expect_id(value: Value, field: str) -> str:
     """Return the value if it is a valid id, such as that of an agent or a module. Raises InvalidField otherwise."""
     if not is_id(value):
         raise InvalidField("must be an id (1 to 63 of a-z 0-9 -)", field=field)
     return str(value)
 
 
-def take_hash(value: Value, field: str) -> str:
+def expect_hash(value: Value, field: str) -> str:
     """Return the value if it is a content id (64 lowercase hex digits). Raises InvalidField otherwise."""
     if not is_hash(value):
         raise InvalidField("must be a content id (64 lower-case hex digits)", field=field)
     return str(value)
 
 
-def take_version(value: Value, field: str) -> str:
+def expect_version(value: Value, field: str) -> str:
     """Return the value if it is a module version: 1 to 32 letters, digits or ``.
 
     + -``. Raises InvalidField otherwise.
     """
-    version = take_text(value, field, most=MAX_VERSION_LENGTH, least=1)
+    version = expect_text(value, field, maximum=MAX_VERSION_LENGTH, minimum=1)
     if not _VERSION_CHARACTERS.issuperset(version):
         raise InvalidField("must be letters, digits and . + -", field=field)
     return version
 
 
-def take_export(value: Value, field: str) -> str:
+def expect_export_name(value: Value, field: str) -> str:
     """Return the value if it is an export name: 1 to 64 letters, digits or ``_``. Raises InvalidField otherwise."""
-    name = take_text(value, field, most=64, least=1)
+    name = expect_text(value, field, maximum=64, minimum=1)
     if not _NAME_CHARACTERS.issuperset(name):
         raise InvalidField("must be letters, digits and _", field=field)
     return name
 
 
-def take_pattern(value: Value, field: str) -> str:
+def expect_kind_pattern(value: Value, field: str) -> str:
     """Return the value if it is a kind pattern: a kind, a prefix followed by ``*``, or ``*`` alone.
 
     Raises InvalidField otherwise.
     """
-    pattern = take_text(value, field, most=MAX_PATTERN_LENGTH, least=1)
+    pattern = expect_text(value, field, maximum=MAX_PATTERN_LENGTH, minimum=1)
     if not _KIND_CHARACTERS.issuperset(pattern.removesuffix("*")):
         raise InvalidField("must be a kind, the beginning of kinds followed by *, or *", field=field)
     return pattern
@@ -168,24 +170,24 @@ class Operation:
 
 def parse_patch(value: Value, field: str) -> tuple[Operation, ...]:
     """Parse a manifest patch into its operations. Raises InvalidField with the path of the invalid field."""
-    items = take_list(value, field, most=MAX_OPERATIONS)
-    return tuple(_operation(item, f"{field}[{index}]") for index, item in enumerate(items))
+    items = expect_list(value, field, maximum=MAX_OPERATIONS)
+    return tuple(_parse_operation(item, f"{field}[{index}]") for index, item in enumerate(items))
 
 
-def _operation(value: Value, field: str) -> Operation:
-    given = take_map(value, field, needed=(), optional=("set", "remove"))
-    if len(given) != 1:
+def _parse_operation(value: Value, field: str) -> Operation:
+    document = expect_map(value, field, required=(), optional=("set", "remove"))
+    if len(document) != 1:
         raise InvalidField("must be either set or remove", field=field)
-    if "set" in given:
-        body = take_map(given["set"], f"{field}.set", needed=("path", "value"))
-        return Operation(_path(body["path"], f"{field}.set.path"), body["value"])
-    body = take_map(given["remove"], f"{field}.remove", needed=("path",))
-    return Operation(_path(body["path"], f"{field}.remove.path"), remove=True)
+    if "set" in document:
+        body = expect_map(document["set"], f"{field}.set", required=("path", "value"))
+        return Operation(_parse_path(body["path"], f"{field}.set.path"), body["value"])
+    body = expect_map(document["remove"], f"{field}.remove", required=("path",))
+    return Operation(_parse_path(body["path"], f"{field}.remove.path"), remove=True)
 
 
-def _path(value: Value, field: str) -> tuple[str, ...]:
-    keys = take_list(value, field, most=MAX_PATH)
-    return tuple(take_text(key, f"{field}[{index}]", least=1, most=MAX_KEY) for index, key in enumerate(keys))
+def _parse_path(value: Value, field: str) -> tuple[str, ...]:
+    keys = expect_list(value, field, maximum=MAX_PATH)
+    return tuple(expect_text(key, f"{field}[{index}]", minimum=1, maximum=MAX_KEY) for index, key in enumerate(keys))
 
 
 def apply_patch(content: Content, operations: Sequence[Operation], field: str = "patch") -> Content:
@@ -195,7 +197,7 @@ def apply_patch(content: Content, operations: Sequence[Operation], field: str = 
     the reserved key.
     """
     for index, operation in enumerate(operations):
-        changed = _changed(content, operation, f"{field}[{index}]")
+        changed = _apply_operation(content, operation, f"{field}[{index}]")
         if not isinstance(changed, dict):
             raise InvalidField("the content of a manifest must be a map", field=f"{field}[{index}]")
         content = changed
@@ -212,7 +214,7 @@ def apply_patch(content: Content, operations: Sequence[Operation], field: str = 
     return content
 
 
-def _changed(found: Any, operation: Operation, field: str, depth: int = 0) -> Any:
+def _apply_operation(node: Any, operation: Operation, field: str, depth: int = 0) -> Any:
     """Return a copy of ``node`` with the operation applied, where ``node`` is ``depth`` keys down the operation's
     path.
     """
@@ -221,11 +223,11 @@ def _changed(found: Any, operation: Operation, field: str, depth: int = 0) -> An
             raise InvalidField("the empty path cannot be removed", field=field)
         return operation.value
     key = operation.path[depth]
-    last = depth + 1 == len(operation.path)
-    if not isinstance(found, dict) or (operation.remove and key not in found):
+    is_last = depth + 1 == len(operation.path)
+    if not isinstance(node, dict) or (operation.remove and key not in node):
         if operation.remove:
             raise InvalidField("there is nothing at this path", field=field)
-        found = {}
-    if operation.remove and last:
-        return {name: item for name, item in found.items() if name != key}
-    return {**found, key: _changed(found.get(key, {}), operation, field, depth + 1)}
+        node = {}
+    if operation.remove and is_last:
+        return {name: item for name, item in node.items() if name != key}
+    return {**node, key: _apply_operation(node.get(key, {}), operation, field, depth + 1)}

@@ -8,7 +8,7 @@ from dataclasses import field
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.world.modules.manifest import ModuleManifest, Rule, glob_fuel
-from agentworld_core.world.modules.module_table import Called, ModuleTable
+from agentworld_core.world.modules.module_table import ModuleTable, Subscribers
 from agentworld_core.world.modules.output import Trigger
 
 # A module can emit a new kind with every event, so the routes of a step need a limit.
@@ -22,7 +22,7 @@ class Route:
     """The modules that subscribe to some kinds at a stage, in order of their ids, before their filters are applied."""
 
     stage: str
-    called: Called
+    subscribers: Subscribers
     modules: tuple[ModuleManifest, ...]
     rule_count: int
     globs: tuple[Rule, ...]
@@ -50,11 +50,11 @@ class Router:
         if route is None:
             if len(self._routes) >= MAX_CACHED_ROUTES:
                 self._routes.clear()
-            called = self._table.called_for(stage, kinds)
-            modules = tuple([module for module, _ in called])
-            rules = [rule for _, filters in called for one in filters for rule in (*one.every, *one.some)]
+            subscribers = self._table.subscribers_of(stage, kinds)
+            modules = tuple([module for module, _ in subscribers])
+            rules = [rule for _, filters in subscribers for item in filters for rule in (*item.every, *item.some)]
             globs = tuple([rule for rule in rules if rule.operator == "glob"])
-            route = self._routes[stage, kinds] = Route(stage, called, modules, len(rules), globs)
+            route = self._routes[stage, kinds] = Route(stage, subscribers, modules, len(rules), globs)
         return route
 
     def subscribers(self, route: Route, trigger: Trigger) -> Sequence[ModuleManifest]:
@@ -66,8 +66,8 @@ class Router:
             self._check_deadline()
             modules = self._filtered[route.stage, trigger] = [
                 module
-                for module, filters in route.called
-                if not filters or any(one.matches(trigger.document) for one in filters)
+                for module, filters in route.subscribers
+                if not filters or any(item.matches(trigger.document) for item in filters)
             ]
         return modules
 

@@ -14,16 +14,18 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
-_NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}
-_LIMITS = {name: limits for name, (_, _, *limits, _, _) in TYPES.items() if all(limits)}
-_TYPES_THERE_ARE = 'use int, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "what for"]'
-_GIVEN = 2
+_JSON_TYPE_NAMES = {kind.__name__: name for name, (kind, *_) in TYPES.items()}
+_LIMIT_KEYWORDS = {name: limits for name, (_, _, *limits, _, _) in TYPES.items() if all(limits)}
+_SUPPORTED_TYPES_REMEDY = (
+    'use int, str, bool, list[str], dict, Literal["a", "b"] or Annotated[int, range(1, 11), "what for"]'
+)
+_FIXED_PARAMETERS = 2
 """An action rule's first two parameters are the state and the action. The remaining parameters are payload fields."""
 
 
-def refused(name: str, line: int, what: str, remedy: str) -> InvalidField:
+def script_error(name: str, line: int, message: str, remedy: str) -> InvalidField:
     """Build an InvalidField error that points to a line of the script ``name``."""
-    return InvalidField(f'File "{name}", line {line}: {what}', remedy=remedy)
+    return InvalidField(f'File "{name}", line {line}: {message}', remedy=remedy)
 
 
 def rules_for_actions(tree: ast.AST) -> Iterator[tuple[ast.FunctionDef, ast.Call]]:
@@ -40,13 +42,13 @@ def parameters_in(tree: ast.Module) -> dict[str, tuple[ast.expr, ast.expr | None
 
     Each name maps to the syntax nodes of its first value and of its annotation, which may be None.
     """
-    found: dict[str, tuple[ast.expr, ast.expr | None]] = {}
-    for line in tree.body:
-        match line:
+    parameters: dict[str, tuple[ast.expr, ast.expr | None]] = {}
+    for statement in tree.body:
+        match statement:
             case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
-                if name.isupper() and line.value is not None:
-                    found.setdefault(name, (line.value, getattr(line, "annotation", None)))
-    return found
+                if name.isupper() and statement.value is not None:
+                    parameters.setdefault(name, (statement.value, getattr(statement, "annotation", None)))
+    return parameters
 
 
 class Signatures:
@@ -57,7 +59,7 @@ class Signatures:
 
     def __init__(self, name: str, tree: ast.Module) -> None:
         self._name = name
-        self._named = {
+        self._assignments = {
             target.id: node.value
             for node in tree.body
             if isinstance(node, ast.Assign | ast.AnnAssign) and node.value
@@ -70,112 +72,129 @@ class Signatures:
 
         Raises InvalidField if the signature cannot describe a payload.
         """
-        takes = rule.args
-        plain = [*takes.posonlyargs, *takes.args]
-        defaults = dict(zip([one.arg for one in reversed(plain)], reversed(takes.defaults), strict=False))
-        defaults |= {one.arg: value for one, value in zip(takes.kwonlyargs, takes.kw_defaults, strict=True) if value}
-        for one in plain[1:_GIVEN]:
-            schema = self.schema(one.annotation) if one.annotation else {}
+        arguments = rule.args
+        positional = [*arguments.posonlyargs, *arguments.args]
+        defaults = dict(
+            zip([parameter.arg for parameter in reversed(positional)], reversed(arguments.defaults), strict=False)
+        )
+        defaults |= {
+            parameter.arg: value
+            for parameter, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
+            if value
+        }
+        for parameter in positional[1:_FIXED_PARAMETERS]:
+            schema = self.schema(parameter.annotation) if parameter.annotation else {}
             if "enum" in schema or schema.get("type", "object") != "object":
-                remedy = f"write {rule.name}(state, action, {one.arg}: …)"
-                raise refused(self._name, one.lineno, f"{one.arg} stands where the action is given", remedy)
-        fields = [*plain[_GIVEN:], *takes.kwonlyargs]
-        has_types = any(one.annotation for one in fields)
-        for one in fields:
-            if one.annotation is None and (has_types or one.arg not in defaults):
-                remedy = f"write {one.arg}: int, say, for a field of the payload"
-                raise refused(self._name, one.lineno, f"{one.arg} has no type", remedy)
+                remedy = f"write {rule.name}(state, action, {parameter.arg}: …)"
+                raise script_error(
+                    self._name, parameter.lineno, f"{parameter.arg} stands where the action is given", remedy
+                )
+        fields = [*positional[_FIXED_PARAMETERS:], *arguments.kwonlyargs]
+        has_types = any(parameter.annotation for parameter in fields)
+        for parameter in fields:
+            if parameter.annotation is None and (has_types or parameter.arg not in defaults):
+                remedy = f"write {parameter.arg}: int, say, for a field of the payload"
+                raise script_error(self._name, parameter.lineno, f"{parameter.arg} has no type", remedy)
         if not has_types:
             return None
-        for more in (takes.vararg, takes.kwarg, *takes.posonlyargs[_GIVEN:]):
-            if more:
+        for unsupported in (arguments.vararg, arguments.kwarg, *arguments.posonlyargs[_FIXED_PARAMETERS:]):
+            if unsupported:
                 remedy = "name each field, such as nets: int"
-                raise refused(self._name, more.lineno, f"{more.arg} cannot be a field of the payload", remedy)
-        about = " ".join((ast.get_docstring(rule) or "").split())
+                raise script_error(
+                    self._name, unsupported.lineno, f"{unsupported.arg} cannot be a field of the payload", remedy
+                )
+        description = " ".join((ast.get_docstring(rule) or "").split())
         return {
             "type": "object",
-            **({"description": about} if about else {}),
-            "properties": {one.arg: self._field(one, defaults.get(one.arg)) for one in fields},
-            "required": [one.arg for one in fields if one.arg not in defaults],
+            **({"description": description} if description else {}),
+            "properties": {
+                parameter.arg: self._field_schema(parameter, defaults.get(parameter.arg)) for parameter in fields
+            },
+            "required": [parameter.arg for parameter in fields if parameter.arg not in defaults],
             "additionalProperties": False,
         }
 
     def schema(self, annotation: ast.expr) -> dict[str, Any]:
         """Return the JSON Schema of an annotation, or an empty schema if payloads do not support the type."""
         try:
-            return self._type(annotation)
+            return self._type_schema(annotation)
         except (ValueError, TypeError, SyntaxError, RecursionError):
             return {}
 
-    def _field(self, field: ast.arg, default: ast.expr | None) -> dict[str, Any]:
+    def _field_schema(self, field: ast.arg, default: ast.expr | None) -> dict[str, Any]:
         assert field.annotation
         try:
-            schema = self._type(field.annotation) | ({"default": self._value(default)} if default else {})
-            is_right = default is None or fits(schema, schema["default"])
-            if is_right:
+            schema = self._type_schema(field.annotation) | ({"default": self._evaluate(default)} if default else {})
+            is_valid = default is None or fits(schema, schema["default"])
+            if is_valid:
                 read_json(json.dumps(schema), "default")  # raises InvalidField for a value that payloads cannot hold
         except (InvalidField, ValueError, TypeError, SyntaxError, RecursionError) as error:
-            raise refused(self._name, field.lineno, f"{field.arg}: {error}", _TYPES_THERE_ARE) from None
-        if not is_right:
-            what = f"the default of {field.arg} must be {meaning(schema)}, not {schema['default']!r}"
-            raise refused(self._name, field.lineno, what, "correct the default, or the type")
+            raise script_error(self._name, field.lineno, f"{field.arg}: {error}", _SUPPORTED_TYPES_REMEDY) from None
+        if not is_valid:
+            message = f"the default of {field.arg} must be {meaning(schema)}, not {schema['default']!r}"
+            raise script_error(self._name, field.lineno, message, "correct the default, or the type")
         return schema
 
-    def _type(self, said: ast.expr) -> dict[str, Any]:
+    def _type_schema(self, annotation: ast.expr) -> dict[str, Any]:
         """Convert an annotation to JSON Schema. Raises ValueError or TypeError if payloads do not support the type."""
-        if isinstance(said, ast.Constant) and isinstance(said.value, str):
-            said = ast.parse(said.value, mode="eval").body
-        if isinstance(said, ast.Name) and said.id in self._named:
-            return self._type(self._named[said.id])
-        if isinstance(said, ast.BinOp) and "None" in (ast.unparse(said.left), ast.unparse(said.right)):
-            return _or_none(self._type(said.left if ast.unparse(said.right) == "None" else said.right))
-        name = ast.unparse(said).partition("[")[0].removeprefix("typing.")
+        if isinstance(annotation, ast.Constant) and isinstance(annotation.value, str):
+            annotation = ast.parse(annotation.value, mode="eval").body
+        if isinstance(annotation, ast.Name) and annotation.id in self._assignments:
+            return self._type_schema(self._assignments[annotation.id])
+        if isinstance(annotation, ast.BinOp) and "None" in (
+            ast.unparse(annotation.left),
+            ast.unparse(annotation.right),
+        ):
+            return _nullable(
+                self._type_schema(annotation.left if ast.unparse(annotation.right) == "None" else annotation.right)
+            )
+        name = ast.unparse(annotation).partition("[")[0].removeprefix("typing.")
         schema: dict[str, Any] = {}
-        match name, _type_arguments(said):
+        match name, _type_arguments(annotation):
             case "Any", []:
                 pass
-            case _, [] if name in _NAMES:
-                schema["type"] = _NAMES[name]
+            case _, [] if name in _JSON_TYPE_NAMES:
+                schema["type"] = _JSON_TYPE_NAMES[name]
             case "Literal", [_, *_] as choices:
-                schema["enum"] = [self._value(one) for one in choices]
+                schema["enum"] = [self._evaluate(item) for item in choices]
             case ("Optional", [inner]) | ("Union", [inner, ast.Constant(None)] | [ast.Constant(None), inner]):
-                schema = _or_none(self._type(inner))
+                schema = _nullable(self._type_schema(inner))
             case "list", [inner]:
-                schema = {"type": "array", "items": self._type(inner)}
+                schema = {"type": "array", "items": self._type_schema(inner)}
             case "dict", [ast.Name("str"), inner]:
-                schema = {"type": "object", "additionalProperties": self._type(inner)}
-            case "Annotated", [inner, *more]:
-                schema = self._type(inner)
-                for one in more:
-                    schema |= self._limit(one, schema)
+                schema = {"type": "object", "additionalProperties": self._type_schema(inner)}
+            case "Annotated", [inner, *metadata]:
+                schema = self._type_schema(inner)
+                for item in metadata:
+                    schema |= self._metadata_schema(item, schema)
             case _:
-                raise ValueError(f"no payload has a {ast.unparse(said)}")
+                raise ValueError(f"no payload has a {ast.unparse(annotation)}")
         return schema
 
-    def _limit(self, said: ast.expr, schema: dict[str, Any]) -> dict[str, Any]:
+    def _metadata_schema(self, item: ast.expr, schema: dict[str, Any]) -> dict[str, Any]:
         """Return the schema keywords for one metadata item of ``Annotated``: a ``range`` or a description string."""
-        if not isinstance(said, ast.Call) or ast.unparse(said.func) != "range":
-            if not isinstance(about := self._value(said), str):
-                raise ValueError(f"{ast.unparse(said)} is neither a range nor a sentence")
-            return {"description": about}
-        limits = range(*map(self._value, said.args))
+        if not isinstance(item, ast.Call) or ast.unparse(item.func) != "range":
+            if not isinstance(description := self._evaluate(item), str):
+                raise ValueError(f"{ast.unparse(item)} is neither a range nor a sentence")
+            return {"description": description}
+        limits = range(*map(self._evaluate, item.args))
         name = schema.get("type")
         kind = name[0] if isinstance(name, list) else name
-        if not limits or limits.step != 1 or kind not in _LIMITS:
-            raise ValueError(f"{ast.unparse(said)} is no limit for it")
-        return dict(zip(_LIMITS[kind], (limits[0], limits[-1]), strict=True))
+        if not limits or limits.step != 1 or kind not in _LIMIT_KEYWORDS:
+            raise ValueError(f"{ast.unparse(item)} is no limit for it")
+        return dict(zip(_LIMIT_KEYWORDS[kind], (limits[0], limits[-1]), strict=True))
 
-    def _value(self, said: ast.expr) -> Any:
+    def _evaluate(self, expression: ast.expr) -> Any:
         """Evaluate a literal, a top-level constant, or a sum or difference of these. Raises ValueError otherwise."""
-        if isinstance(said, ast.Name) and said.id in self._named:
-            return self._value(self._named[said.id])
-        if isinstance(said, ast.BinOp) and isinstance(said.op, ast.Add | ast.Sub):
-            left, right = self._value(said.left), self._value(said.right)
-            return left + right if isinstance(said.op, ast.Add) else left - right
+        if isinstance(expression, ast.Name) and expression.id in self._assignments:
+            return self._evaluate(self._assignments[expression.id])
+        if isinstance(expression, ast.BinOp) and isinstance(expression.op, ast.Add | ast.Sub):
+            left, right = self._evaluate(expression.left), self._evaluate(expression.right)
+            return left + right if isinstance(expression.op, ast.Add) else left - right
         try:
-            return ast.literal_eval(said)
+            return ast.literal_eval(expression)
         except ValueError:
-            raise ValueError(f"{ast.unparse(said)} must be written out") from None
+            raise ValueError(f"{ast.unparse(expression)} must be written out") from None
 
 
 def _type_arguments(annotation: ast.expr) -> list[ast.expr]:
@@ -185,7 +204,7 @@ def _type_arguments(annotation: ast.expr) -> list[ast.expr]:
     return annotation.slice.elts if isinstance(annotation.slice, ast.Tuple) else [annotation.slice]
 
 
-def _or_none(schema: dict[str, Any]) -> dict[str, Any]:
+def _nullable(schema: dict[str, Any]) -> dict[str, Any]:
     if "enum" in schema:
         return {**schema, "enum": [*schema["enum"], None]}
     return {**schema, "type": [schema["type"], "null"]} if isinstance(schema.get("type"), str) else schema

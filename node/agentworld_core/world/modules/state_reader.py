@@ -22,11 +22,11 @@ All other records are internal to the kernel and may change. ``native/src/readin
 the reads and scans of speculative calls as ``StateReader`` does.
 """
 
-_WITH_TWO_NAMES = frozenset([word for word, kind in READABLE.items() if kind.KEY.count("{}") == 2])
-_KEY_BYTES = 9  # upper bound for the CBOR headers of one key and its value
+_TWO_NAME_PREFIXES = frozenset([word for word, kind in READABLE.items() if kind.KEY.count("{}") == 2])
+_ENTRY_HEADER_BYTES = 9  # upper bound for the CBOR headers of one key and its value
 
 
-class Reader:
+class StateReader:
     """The view of a state draft that modules may read. Every read or scan sets ``used`` to true."""
 
     __slots__ = ("_draft", "_objects", "used")
@@ -46,13 +46,13 @@ class Reader:
         """Return the encoded value of a state key, or None if the key is absent or modules may not read it."""
         self.used = True
         try:
-            word, name, *rest = key.decode().split("/", 2)
+            prefix, name, *rest = key.decode().split("/", 2)
         except ValueError:  # too few segments, or not UTF-8
             return None
-        kind = READABLE.get(word)
+        kind = READABLE.get(prefix)
         # The number of segments must fit the record class. The draft caches by names, so a read of ``agent/bob/`` would
         # otherwise be cached as the record of ``agent/bob`` for the rest of the step.
-        if kind is None or bool(rest) != (word in _WITH_TWO_NAMES):
+        if kind is None or bool(rest) != (prefix in _TWO_NAME_PREFIXES):
             return None
         if kind is ObjectRecord and (changed := self._draft.changed.get((kind, name, ""))) is not None:
             return self._encode_object(name, changed)
@@ -76,20 +76,20 @@ class Reader:
         reverse = start > end
         if reverse:
             start, end = end, start
-        word = start.partition(b"/")[0]
-        kind = READABLE.get(word.decode("ascii", "replace"))
-        found: list[str | bytes | bool] = []
+        prefix = start.partition(b"/")[0]
+        kind = READABLE.get(prefix.decode("ascii", "replace"))
+        items: list[str | bytes | bool] = []
         if kind is None:
-            return cbor2.dumps(found), 0
-        end = min(end, word + b"0")  # stay within the prefix: "0" follows "/" in ASCII
+            return cbor2.dumps(items), 0
+        end = min(end, prefix + b"0")  # stay within the prefix: "0" follows "/" in ASCII
         tree = self._draft.tree_with((kind,))
         if tree.native_root is not None and (page := tree.native_root.page(start, end, reverse, room)) is not None:
             return page
         size = 4
         for key, data in tree.range(start, end, reverse=reverse):
-            size += len(key) + len(data) + _KEY_BYTES
-            if size > room and found:
-                found.append(True)
+            size += len(key) + len(data) + _ENTRY_HEADER_BYTES
+            if size > room and items:
+                items.append(True)
                 break
-            found += key.decode(), data
-        return cbor2.dumps(found), len(found) // 2
+            items += key.decode(), data
+        return cbor2.dumps(items), len(items) // 2

@@ -363,13 +363,13 @@ def parse_receipt(data: Value, field: str = "receipt") -> EffectReceipt:
     if len(data) > MAX_RECEIPT_BYTES:
         raise TooLarge(f"{len(data)} bytes exceed the limit of {MAX_RECEIPT_BYTES}", field=field)
     try:
-        found = decode(EffectReceipt, data, limit=MAX_RECEIPT_BYTES)
+        receipt = decode(EffectReceipt, data, limit=MAX_RECEIPT_BYTES)
     except AgentWorldError as error:
         # The message is hashed into blocks, so it must not include the text of a library's exception.
         raise InvalidField("is not the encoding of an effect_receipt", field=field) from error
-    if found.status not in STATUSES:
+    if receipt.status not in STATUSES:
         raise InvalidField(f"must be {' or '.join(STATUSES)}", field=f"{field}.status")
-    if found.cost_cents is not None and found.cost_cents > MAX_COST_CENTS:
+    if receipt.cost_cents is not None and receipt.cost_cents > MAX_COST_CENTS:
         raise InvalidField(f"must be at most {MAX_COST_CENTS}", field=f"{field}.cost_cents")
-    check_size({"payload": {"result": found.result}}, f"{field}.result", MAX_RESULT_BYTES)
-    return found
+    check_size({"payload": {"result": receipt.result}}, f"{field}.result", MAX_RESULT_BYTES)
+    return receipt

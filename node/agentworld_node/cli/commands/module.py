@@ -22,10 +22,10 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
 from agentworld_core.text_input import decode_text
 from agentworld_core.world.modules.apply import MODULE_CALL_FAILED
-from agentworld_core.world.modules.genesis_modules import BEFORE_ALL
+from agentworld_core.world.modules.genesis_modules import AT_GENESIS
 from agentworld_core.world.modules.manifest import ENTRIES, REDUCER, SYSTEM_LIMITS
-from agentworld_core.world.modules.output import split_answers
-from agentworld_core.world.modules.parsing import take_version
+from agentworld_core.world.modules.output import split_batch_output
+from agentworld_core.world.modules.parsing import expect_version
 from agentworld_core.world.modules.sandbox import (
     MAX_MEMORY_BYTES,
     CallFailed,
@@ -203,7 +203,7 @@ def _compared(call: _Call, entry: str, *, given: bytes, items: int) -> dict[str,
     if isinstance(ctx := shared.get("ctx"), dict):
         shared["ctx"] = {key: item for key, item in ctx.items() if key not in ("trace_id", "origin")}
     together = call(f"{entry}_batch", encode_value({**shared, f"{kind}s": [value[kind]] * items}))
-    answers = split_answers(together.output, most=items)
+    answers = split_batch_output(together.output, max_count=items)
     if answers is None:
         raise ModuleRunFailed(f"{entry}_batch: has not answered with a list of 1 to {items} outputs")
     fuel = 0
@@ -298,7 +298,7 @@ async def publish(
         module = read_module(file, manifest)
     module_id, warnings = module.manifest["module_id"], doubtful_kinds([module.manifest])
     if version is not None:
-        take_version(version, "--version")
+        expect_version(version, "--version")
     async with GatewayClient(gateway) as client:
         if version is None and manifest is None:
             version = await choose_version(client, module.manifest, is_placeholder=is_script(file))
@@ -370,7 +370,7 @@ async def list_modules(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             module_id, version = entry["key"].removeprefix("active/"), entry["value"]["version"]
             registered = await client.state(f"module/{module_id}@{version}")
             number = registered["value"]["proposal"]
-            origin = "genesis" if number == BEFORE_ALL else f"proposal {number}"
+            origin = "genesis" if number == AT_GENESIS else f"proposal {number}"
             about = {"module_id": module_id, "version": version, "from": origin}
             found.append({**about, **registered["value"]["manifest"], "failed_calls": failed.get(module_id, [])})
     return Answer({"modules": found}, lambda: _print_modules(found))

@@ -11,7 +11,7 @@ from jsonschema import Draft202012Validator
 
 from agentworld_client.errors import ActionNotTaken
 from agentworld_client.mcp.tool_schemas import PortableSchema, portable_tool_names
-from agentworld_core.world.modules.description import take_payload
+from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.payloads import refusal
 from tests.unit.client.mcp.tool_subset import assert_portable
 
@@ -70,7 +70,7 @@ def random_payload_schema(rng):
     names = rng.sample(NAMES, rng.randrange(6))
     schema = {"type": "object", "properties": {name: random_field(rng, 6) for name in names}}
     schema["required"] = rng.choices(names, k=len(names))  # descriptions may repeat a name
-    return take_payload(schema | rng.choice([{}, {"additionalProperties": False}]), "schema")
+    return parse_payload_schema(schema | rng.choice([{}, {"additionalProperties": False}]), "schema")
 
 
 def same(left, right):

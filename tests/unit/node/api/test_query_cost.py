@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from agentworld_client.events import Event, EventFilter
 from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.modules.description import take_payload
+from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.payloads import fits
 from agentworld_core.world.tree import Tree
 from agentworld_node.api import events
@@ -97,7 +97,7 @@ def test_the_payload_is_not_searched_for_an_agent_that_is_known_to_be_concerned(
 def test_checking_a_default_against_an_enum_is_linear_in_the_description() -> None:
     def lines_for(count: int) -> int:
         field = {"type": "array", "items": {"enum": list(range(count))}, "default": [count - 1] * count}
-        return count_lines(lambda: take_payload(json.loads(json.dumps({"properties": {"x": field}})), "kind"))
+        return count_lines(lambda: parse_payload_schema(json.loads(json.dumps({"properties": {"x": field}})), "kind"))
 
     assert lines_for(400) < 5 * lines_for(100)
 
@@ -126,10 +126,10 @@ SCHEMAS = st.recursive(
 def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str, Any], default: Any) -> None:
     payload: Any = {"properties": {"x": {**schema, "default": default}}}
     if fits(schema, default):
-        take_payload(payload, "kind")
+        parse_payload_schema(payload, "kind")
     else:
         with pytest.raises(InvalidField, match="default"):
-            take_payload(payload, "kind")
+            parse_payload_schema(payload, "kind")
 
 
 async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(

@@ -16,9 +16,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.messages import EventSegment, ReceiptList
 from agentworld_core.world.kernel import StepResult, replay_events
 from agentworld_core.world.modules import batching, execution
-from agentworld_core.world.modules.batching import Window
+from agentworld_core.world.modules.batching import BatchWindow
 from agentworld_core.world.modules.manifest import ModuleLimits, parse_manifest
-from agentworld_core.world.modules.output import Trigger, split_answers
+from agentworld_core.world.modules.output import Trigger, split_batch_output
 from agentworld_core.world.modules.sandbox import CallFailed, ModuleCall
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.state import RULES
@@ -297,17 +297,17 @@ def test_histories_are_the_same_in_another_process() -> None:
     assert done.stdout == mine
 
 
-def _takes_what_is_next(window: Window, _trigger: Any, _state: bytes) -> int:
-    return window._at
+def _takes_what_is_next(window: BatchWindow, _trigger: Any, _state: bytes) -> int:
+    return window._next_index
 
 
-def _forgets_the_state(window: Window, trigger: Any, _state: bytes) -> int | None:
-    return window._at if batching._same(window._triggers[window._at], trigger) else None
+def _forgets_the_state(window: BatchWindow, trigger: Any, _state: bytes) -> int | None:
+    return window._next_index if batching._same_input(window._triggers[window._next_index], trigger) else None
 
 
-def _skips_in_a_reducer(window: Window, trigger: Any, _state: bytes) -> int | None:
-    rest = range(window._at, len(window._answers))
-    return next((at for at in rest if batching._same(window._triggers[at], trigger)), None)
+def _skips_in_a_reducer(window: BatchWindow, trigger: Any, _state: bytes) -> int | None:
+    rest = range(window._next_index, len(window._outputs))
+    return next((at for at in rest if batching._same_input(window._triggers[at], trigger)), None)
 
 
 @pytest.mark.slow
@@ -315,7 +315,7 @@ def _skips_in_a_reducer(window: Window, trigger: Any, _state: bytes) -> int | No
 def test_histories_find_a_kernel_that_takes_an_answer_that_does_not_count(
     mutant: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Window, "_find", mutant)
+    monkeypatch.setattr(BatchWindow, "_find", mutant)
     assert any(digest_of(seed)[0] != digest_of(seed, batches=False)[0] for seed in range(SEEDS))
 
 
@@ -329,7 +329,7 @@ def test_histories_find_a_kernel_that_takes_the_state_of_a_failed_output_for_goo
         return world.step(*moves(world, 12))
 
     both(program, act)
-    monkeypatch.setattr(Window, "_find", _forgets_the_state)
+    monkeypatch.setattr(BatchWindow, "_find", _forgets_the_state)
     with pytest.raises(AssertionError):
         both(program, act)
 
@@ -337,7 +337,7 @@ def test_histories_find_a_kernel_that_takes_the_state_of_a_failed_output_for_goo
 # How far it pays to look ahead
 
 
-def planned(window: Window, followers: int = 1000) -> int:
+def planned(window: BatchWindow, followers: int = 1000) -> int:
     return len(window.plan(trigger(0), map(trigger, range(1, followers))))
 
 
@@ -345,12 +345,12 @@ def trigger(number: int) -> Trigger:
     return Trigger.of_action(f"{number:064x}", "ada", kind="agent.move", payload={"to": [number, 0]})
 
 
-def a_window(**limits: Any) -> Window:
+def a_window(**limits: Any) -> BatchWindow:
     document = manifest("mod", "ab" * 32, limits={**MANY, "max_batch": 64, **limits})
-    return Window(parse_manifest(document))
+    return BatchWindow(parse_manifest(document))
 
 
-def answered(window: Window, count: int, *, used: int) -> None:
+def answered(window: BatchWindow, count: int, *, used: int) -> None:
     triggers = window.plan(trigger(0), map(trigger, range(1, 1000)))
     assert len(triggers) == count
     window.open(triggers, [b"x"] * count, fuel=count, state=b"")
@@ -442,12 +442,12 @@ def test_what_a_module_without_batches_is_given_stays_what_it_was() -> None:
 
 @pytest.mark.slow
 def test_answers_are_read_strictly() -> None:
-    assert split_answers(encode_value([b"a", b""]), most=2) == [b"a", b""]
-    assert split_answers(encode_value([b"a", b"b"]), most=1) is None
+    assert split_batch_output(encode_value([b"a", b""]), max_count=2) == [b"a", b""]
+    assert split_batch_output(encode_value([b"a", b"b"]), max_count=1) is None
     for size in (0, 1, 23, 24, 255, 256, 65_535, 65_536):
-        assert split_answers(encode_value([bytes(size)]), most=1) == [bytes(size)]
-        assert split_answers(encode_value([bytes(size)])[:-1], most=1) is None
+        assert split_batch_output(encode_value([bytes(size)]), max_count=1) == [bytes(size)]
+        assert split_batch_output(encode_value([bytes(size)])[:-1], max_count=1) is None
     for count in (23, 24, 255, 256, 4096):
-        assert split_answers(encode_value([b"x"] * count), most=count) == [b"x"] * count
+        assert split_batch_output(encode_value([b"x"] * count), max_count=count) == [b"x"] * count
     for longer in ("98014178", "81580178", "9801580178", "8159000178", "815a0000000178", "815b000000000000000178"):
-        assert split_answers(bytes.fromhex(longer), most=1) is None
+        assert split_batch_output(bytes.fromhex(longer), max_count=1) is None

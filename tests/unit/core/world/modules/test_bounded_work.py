@@ -18,8 +18,8 @@ from agentworld_core.world.modules.manifest import MAX_GLOB_TEXT, SYSTEM_LIMITS
 from agentworld_core.world.modules.module_table import ModuleTable, open_table
 from agentworld_core.world.modules.parsing import kind_matches
 from agentworld_core.world.modules.patterns import glob_matches
-from agentworld_core.world.modules.sandbox import EarlyAnswer, ModuleCall
-from agentworld_core.world.modules.state_reader import Reader
+from agentworld_core.world.modules.sandbox import ModuleCall, SpeculativeResult
+from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import ObjectRecord
 from tests.unit.core.world.agents import WORLD, check_admission
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, encoded
@@ -107,7 +107,7 @@ def test_the_index_finds_the_subscriptions_whose_patterns_match(patterns: list[l
         for number, some in enumerate(patterns)
         if any(kind_matches(one, name) for one in some for name in names if (one, names[0]) != ("*", "step.beat"))
     ]
-    called = table.called_for("post_event", names)
+    called = table.subscribers_of("post_event", names)
     assert [one.every[0].operand for _, filters in called for one in filters] == expected
     for name in names:
         assert table.handles(name) == any(kind_matches(one, name) for some in patterns for one in some if one != "*")
@@ -118,7 +118,7 @@ def test_looking_up_a_new_kind_does_not_visit_every_pattern():
         table = create_table(
             [{"action_kinds": [f"k{row}.n{column}" for column in range(16)]} for row in range(subscriptions)]
         )
-        return count_lines(lambda: (table.called_for("pre_action", ("new.kind",)), table.handles("new.kind")))
+        return count_lines(lambda: (table.subscribers_of("pre_action", ("new.kind",)), table.handles("new.kind")))
 
     assert lines_with(16) < 2 * lines_with(1)
 
@@ -153,10 +153,10 @@ class WastefulSandbox(FakeSandbox):
 
     def call_in_a_row(
         self, call: ModuleCall, inputs: Sequence[tuple[bytes, bytes]], *, rows: bytes, state: bytes
-    ) -> Sequence[EarlyAnswer]:
-        wasted = [EarlyAnswer(b"another state", encoded({}), call.limits.fuel, None)] * (len(inputs) - 1)
+    ) -> Sequence[SpeculativeResult]:
+        wasted = [SpeculativeResult(b"another state", encoded({}), call.limits.fuel, None)] * (len(inputs) - 1)
         self.speculative_fuel += sum(answer.fuel_used for answer in wasted)
-        return [EarlyAnswer(state, encoded({}), self.fuel, None), *wasted]
+        return [SpeculativeResult(state, encoded({}), self.fuel, None), *wasted]
 
 
 def test_discarded_speculative_calls_have_a_fuel_limit():
@@ -191,7 +191,7 @@ def test_the_advice_for_an_unknown_kind_does_not_list_all_patterns():
 @pytest.mark.usefixtures("with_and_without_native")
 def test_an_object_that_the_block_has_changed_is_encoded_once_however_often_it_is_read():
     draft = create_world().draft()
-    reader = Reader(draft)
+    reader = StateReader(draft)
     for version in (1, 2):
         record = ObjectRecord("ada", version, [{}] * 1000)
         draft.put(record, "lamp")

@@ -170,7 +170,7 @@ def test_an_approved_proposal_whose_code_has_gone_is_applied_after_it_was_publis
 
 def test_an_upload_makes_room_but_not_of_itself_and_small_code_has_its_number(monkeypatch):
     world = GovernedWorld(rules=1)
-    monkeypatch.setattr(artifacts, "MAX_UNUSED", 3)
+    monkeypatch.setattr(artifacts, "MAX_UNUSED_ARTIFACTS", 3)
     for number in range(5):
         assert world.put(b"%d" % number) == ["ok"]
     assert has_code(world, [content_id(b"%d" % number) for number in range(5)]) == [False, False, True, True, True]

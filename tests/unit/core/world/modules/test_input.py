@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.codec import encode_value
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_core.world.modules.output import InputForm, Trigger, make_input
+from agentworld_core.world.modules.output import InputTemplate, Trigger, encode_input
 from tests.unit.core.world.modules.governed import manifest
 
 STAGES = {"action": "post_action", "event": "post_event"}
@@ -27,10 +27,10 @@ def test_is_the_same_as_when_it_is_encoded_whole(noun, kind):
             "manifest_hash": "0" * 64,
             "chance": dice.choice([b"", encode_value("\0") * 16, b"%(0)b%%%" * 4, dice.randbytes(32)]),
         }
-        form = InputForm(module, noun, **same)
+        form = InputTemplate(module, noun, **same)
         for _ in range(3):
             trigger = Trigger(
                 noun=noun, id=str(dice.randrange(2**60)), kinds=("a",), document={"n": number}, caused_by=""
             )
             state = dice.randbytes(dice.choice([0, 30, 300]))
-            assert form.fill([trigger], state) == make_input(module, [trigger], state=state, **same)
+            assert form.fill([trigger], state) == encode_input(module, [trigger], state=state, **same)
