@@ -1,4 +1,8 @@
-"""Commit certificates, and the checks of single votes and proposals."""
+"""Build and verify commit certificates, and verify individual votes and proposals.
+
+A commit certificate consists of a quorum's precommits for one block. In every function, ``directory`` is the membership
+directory that is active at the height of the message.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +37,11 @@ from agentworld_core.signing import signed_bytes, verify, verify_bytes
 
 
 def check_certificate(certificate: CommitCertificate, directory: Directory) -> None:
-    """Raises a typed error that names the field unless a quorum of the directory signed the certificate's precommit.
+    """Verify that a quorum of validators signed the commit certificate.
 
-    ``directory`` is the one in force at the certificate's height. Every vote must verify, with a key that this epoch
-    trusts for its member, and no member may vote twice. One bad vote makes the whole certificate invalid.
+    ``directory`` is the membership directory that is active at the certificate's height. Every vote must verify under a
+    key that the directory lists for its validator, and no validator may appear twice. One bad vote invalidates the
+    whole certificate. Raises an AgentWorldError that names the offending field.
     """
     if certificate.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=certificate.world_id)
@@ -58,7 +63,7 @@ def check_certificate(certificate: CommitCertificate, directory: Directory) -> N
 
 
 def vote_in(certificate: CommitCertificate, item: CertificateVote) -> Vote:
-    """Returns the precommit that one entry of the certificate stands for."""
+    """Reconstruct the signed precommit from one entry of a commit certificate."""
     return Vote(
         world_id=certificate.world_id,
         height=certificate.height,
@@ -74,7 +79,11 @@ def vote_in(certificate: CommitCertificate, item: CertificateVote) -> Vote:
 
 
 def certificate_of(votes: Iterable[Vote]) -> CommitCertificate:
-    """Returns the certificate made of precommits that all name the same block, height, round and epoch."""
+    """Build a commit certificate from precommits. Signatures and quorum are not checked.
+
+    Raises InvalidField unless there is at least one vote and all are precommits for the same block, height, round and
+    epoch.
+    """
     ordered = sorted(votes, key=lambda vote: vote.validator_id)
     if not ordered or ordered[0].block_hash is None:
         raise InvalidField("must be precommits of a block", field="votes")
@@ -95,7 +104,10 @@ def certificate_of(votes: Iterable[Vote]) -> CommitCertificate:
 
 
 def _check_vote(certificate: CommitCertificate, item: CertificateVote, directory: Directory, *, field: str) -> int:
-    """Returns the weight of the entry's member, or raises."""
+    """Verify the signature of one certificate entry, and return its validator's voting weight.
+
+    ``field`` is the path of the entry, which is prepended to the field of a raised error.
+    """
     try:
         key = key_in_directory(directory, item.validator_id, item.key_id)
     except AgentWorldError as error:
@@ -107,32 +119,36 @@ def _check_vote(certificate: CommitCertificate, item: CertificateVote, directory
     return member.weight if member is not None else 0
 
 
-# Checks of single votes and proposals. The engine relies on them for all its input.
+# Verification of individual votes and proposals. The engine verifies nothing itself and relies on these checks.
 #
-# ``directory`` is the one in force at the message's height, and so has its revocations. Those that only this node knows
-# (``revoked_key_ids``) mark a live message at once.
+# Keys that the directory revokes are rejected. ``revoked_key_ids`` are newer revocations that this node knows but the
+# directory does not list yet. A message signed with such a key is accepted, but flagged as revoked.
 
 
 def receive_vote(directory: Directory, revoked_key_ids: Collection[str], vote: Vote) -> VoteReceived:
-    """Returns the event for a received vote; raises as ``verify_vote`` does, but only marks a revoked key."""
-    # A vote under a revoked key may prove a quorum of prevotes and move the round, but never decide. Validators that
-    # did not know the revocation yet may have locked or left a round because of it, and a lock cannot be undone. If the
-    # others refused the vote, both sides could wait for each other for ever.
+    """Verify a received vote and wrap it in an input event for the consensus engine.
+
+    Raises the errors of ``verify_vote``. A key in ``revoked_key_ids`` is not an error: the event is flagged as revoked.
+    """
+    # A vote under a revoked key may count toward a polka and advance the round, but never toward a decision. Validators
+    # that had not learned of the revocation may have locked or left a round because of that vote, and a lock cannot be
+    # undone. If the other validators rejected the vote, the two groups could wait for each other forever.
     verify_vote(directory, vote)
     return VoteReceived(vote, vote.key_id in revoked_key_ids)
 
 
 def receive_proposal(directory: Directory, revoked_key_ids: Collection[str], body: ProposalBody) -> ProposalReceived:
-    """Returns the event for a received proposal; raises as ``verify_proposal`` does, but only marks a revoked key.
+    """Verify a received proposal and wrap it in an input event for the consensus engine.
 
-    The engine does not vote on a proposal under a revoked key. It keeps the block if others have voted for it.
+    Raises the errors of ``verify_proposal``. A key in ``revoked_key_ids`` is not an error: the event is flagged as
+    revoked. The engine does not vote on such a proposal, but keeps its block if other validators have voted for it.
     """
     verify_proposal(directory, body)
     return ProposalReceived(body, body.proposal.key_id in revoked_key_ids)
 
 
 def verify_vote(directory: Directory, vote: Vote) -> None:
-    """Raises a typed error unless the vote verifies under a valid key of a member of this epoch."""
+    """Raise an AgentWorldError unless the vote is signed with a valid key of a member of the directory."""
     _check_place(directory, vote)
     if vote.phase not in (PREVOTE, PRECOMMIT):
         raise InvalidField("must be 1 (prevote) or 2 (precommit)", field="phase", value=vote.phase)
@@ -140,30 +156,36 @@ def verify_vote(directory: Directory, vote: Vote) -> None:
 
 
 def verify_proposal_alone(directory: Directory, proposal: Proposal) -> None:
-    """Raises a typed error unless a member of this epoch signed the proposal. The block is not checked."""
+    """Raise an AgentWorldError unless a member of the directory signed the proposal. The block is not checked."""
     _check_place(directory, proposal)
     verify(proposal, key_in_directory(directory, proposal.proposer_id, proposal.key_id).public_key)
 
 
 def verify_proposal(directory: Directory, body: ProposalBody) -> None:
-    """Raises a typed error unless a member signed the proposal and the body has the block and round that it names.
+    """Verify a proposal's signatures, and that the enclosed block and batch are the ones it refers to.
 
-    ValidateProposal checks the block itself. The engine checks that the proposer is that of the round.
+    Raises an AgentWorldError otherwise. The block is not executed here (see ``ValidateProposal``), and the engine
+    checks whether it is the proposer's turn.
     """
     verify_offer(directory, body.proposal, body.block)
     if (body.batch.world_id, body.batch.height) != (body.proposal.world_id, body.proposal.height):
         raise StateMismatch("is not of the proposal's world and height", field="batch.height", value=body.batch.height)
-    # The proposal signs only the block. A batch replaced on the way would make a valid block look invalid.
+    # The proposal's signature covers only the block. Without this check, a peer that swapped the batch in transit could
+    # make a valid block look invalid.
     action_root = body.block.action_root
     if content_id(encode(body.batch)) != action_root:
         raise HashMismatch("is not the content id of the batch", field="block.action_root", value=action_root)
 
 
 def verify_offer(directory: Directory, proposal: Proposal, block: WorldBlock) -> None:
-    """Raises a typed error unless a member signed the proposal and the block has the hash and round that it names."""
+    """Verify a proposal and its block without the batch.
+
+    Both must be signed by members of the directory, and the block must match the proposal's hash, height, epoch and
+    round. Raises an AgentWorldError otherwise.
+    """
     _check_place(directory, proposal)
-    # A new block is made in the round of its proposal. One proposed again keeps its round, and the valid round lies
-    # between the two (line 28 of algorithm 1, see ``height``).
+    # A new block is built in the round of its proposal. A block that is proposed again keeps its original round, and
+    # its valid round lies between the two rounds (line 28 of algorithm 1, see ``height``).
     made_in, last = round_of(block), round_of(proposal)
     valid = valid_round(proposal)
     if valid is None and made_in != last:
@@ -183,12 +205,16 @@ def verify_offer(directory: Directory, proposal: Proposal, block: WorldBlock) ->
 
 
 def round_of(message: Vote | Proposal | WorldBlock | CommitCertificate) -> Round:
-    """Returns the round of a vote, a proposal or a certificate, or the one in which a block was made."""
+    """Return the (term, attempt) round of a vote, proposal or certificate, or in which a block was built."""
     return Round(message.term, message.attempt)
 
 
 def valid_round(proposal: Proposal) -> Round | None:
-    """Returns the valid round that the proposal names, if any; raises InvalidField if it names only half of it."""
+    """Return the earlier round in which a quorum prevoted the proposed block, or None for a new block.
+
+    This is Tendermint's *valid round*. Raises InvalidField if the proposal has only one of ``valid_term`` and
+    ``valid_attempt``.
+    """
     if proposal.valid_term is None and proposal.valid_attempt is None:
         return None
     if proposal.valid_term is None or proposal.valid_attempt is None:

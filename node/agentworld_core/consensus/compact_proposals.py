@@ -1,6 +1,8 @@
-"""Large proposals: they are gossiped without their batch, which is fetched by its content id as all other content.
+"""Compact proposals: large proposals are gossiped without their batch of actions.
 
-This content id is the ``action_root`` of the block, so what was fetched needs no other proof.
+A compact proposal, called an *offer* on the wire, contains only the signed proposal and the block. Receivers fetch the
+batch by its content id, like any other blob. That id is the block's ``action_root``, so the fetched data needs no
+further proof.
 """
 
 from __future__ import annotations
@@ -15,27 +17,32 @@ from agentworld_core.hashing import content_id
 from agentworld_core.messages import Proposal, ProposalBody, WorldBlock
 
 LARGE_BYTES = 128 * 1024
-"""Larger proposals are offered. A smaller one is sent whole, which costs less than an offer and a request."""
+"""Larger proposals are gossiped in compact form. Below this size, an offer and a request would cost more."""
 OFFER_BYTES = 128 * 1024
-"""Largest offer. A proposal whose block alone is larger, with thousands of segments, is sent whole."""
+"""The largest compact proposal. If the block alone is larger (thousands of segments), the full proposal is sent."""
+# Nodes of earlier releases fetch a batch in parts of this size.
 PART_BYTES = 64 * 1024
 MAX_PARTS = 16
+# The start of an encoded ProposalBody: the header of an array of four items, and the schema number.
 _WHOLE = array_head(4) + bytes([ProposalBody.SCHEMA_NUMBER])  # type: ignore[attr-defined]
 
 
 @message(33, "proposal_offer")
 class ProposalOffer:
-    """A proposal and its block; the ``action_root`` of the block is the content id by which the batch is fetched."""
+    """A compact proposal: the proposal and its block, without the batch.
+
+    The receiver fetches the batch by its content id, which is the block's ``action_root``.
+    """
 
     proposal: Proposal
     block: WorldBlock
     batch_bytes: U64  #: length of the encoded batch, for nodes of earlier releases
-    parts: Annotated[tuple[Hash, ...], items_up_to(MAX_PARTS)]  #: content ids of its pieces of 64 KiB, for them too
+    parts: Annotated[tuple[Hash, ...], items_up_to(MAX_PARTS)]  #: content ids of its 64 KiB parts, for such nodes
 
 
 @dataclass(frozen=True)
 class Batch:
-    """An encoded batch that this node serves, and the content ids of its parts."""
+    """An encoded batch of actions that this node serves to peers, with the content ids of its 64 KiB parts."""
 
     block: WorldBlock
     data: bytes
@@ -44,7 +51,11 @@ class Batch:
 
 @dataclass(frozen=True)
 class Fetch:
-    """A batch that is missing. Its offers by peer, whom to ask and who lacks it change while peers are asked."""
+    """The download of a batch that peers have announced in compact proposals.
+
+    The collections are updated while the download runs. ``offers`` has the compact proposals by peer id, ``members``
+    lists the connected members that can be asked, and ``lacking`` has the peers that turned out not to have the batch.
+    """
 
     block: WorldBlock
     offers: dict[str, ProposalOffer] = dataclasses.field(default_factory=dict)
@@ -53,21 +64,21 @@ class Fetch:
 
 
 FETCHES_PER_PEER = 2
-"""Batches fetched for the offers of one peer. A new offer replaces the oldest one of the same peer."""
+"""The most downloads that one peer's offers can keep open. A further offer replaces that peer's oldest one."""
 KEPT_PER_PROPOSER = 2
-"""Batches of one proposer that this node serves: the newest ones."""
+"""The number of batches of each proposer that this node serves. The newest ones are retained."""
 
 
 def whole(offer: ProposalOffer, batch: bytes) -> bytes:
-    """Returns the encoding of the whole proposal. The batch is not decoded for it."""
+    """Return the encoded ProposalBody for a compact proposal and its encoded batch, without decoding the batch."""
     return _WHOLE + encode(offer.proposal) + encode(offer.block) + batch
 
 
 class OfferedBatches:
-    """The batches that this node fetches, and those that it serves, in bounded memory for each peer and proposer.
+    """Tracks the batches of compact proposals that this node is downloading or serving.
 
-    While a height is undecided, every node that has the batch repeats its offer. So a batch that nobody gives is asked
-    for again after the next offer.
+    Memory is bounded per peer and per proposer. Failed downloads need no retry timer: while a height is undecided,
+    every node that has the batch repeats its offer, and the next offer starts a new download.
     """
 
     def __init__(self) -> None:
@@ -76,19 +87,20 @@ class OfferedBatches:
         """The batches that this node serves, by content id."""
 
     def keep(self, block: WorldBlock, encoded: bytes) -> Batch:
-        """Adds the batch of a block to those that this node serves."""
+        """Start serving a block's encoded batch to peers. This may evict an older batch of the same proposer."""
         parts = (encoded[start : start + PART_BYTES] for start in range(0, len(encoded), PART_BYTES))
         batch = self.kept[block.action_root] = Batch(block, encoded, tuple(map(content_id, parts)))
-        # The bound is for each proposer, so a proposer that sends many batches displaces only its own.
+        # The limit is per proposer, so a proposer that sends many batches evicts only its own.
         own = [root for root, kept in self.kept.items() if kept.block.proposer_id == block.proposer_id]
         for root in own[:-KEPT_PER_PROPOSER]:
             del self.kept[root]
         return batch
 
     def offer(self, peer_id: str, offer: ProposalOffer, *, members: Iterable[str]) -> Fetch | None:
-        """Adds a verified offer of a batch that is not here, and the members that are connected now.
+        """Record a peer's verified offer of a batch that this node does not have.
 
-        Returns the fetch to begin, None when it is under way.
+        ``members`` are the currently connected members, which may be asked for the batch. Return the download that the
+        caller must start, or None if it is already in progress.
         """
         root = offer.block.action_root
         known = self._fetches.get(root)
@@ -101,10 +113,14 @@ class OfferedBatches:
         return fetch if known is None else None
 
     def ended(self, fetch: Fetch, batch: bytes | None) -> list[bytes]:
-        """Ends a fetch; returns the whole proposals for which there is a batch now."""
+        """Finish a download, and return the encoded full proposals that the fetched batch completes.
+
+        ``batch`` is None if the download failed. The result is empty in that case, and if the download has been
+        canceled.
+        """
         root = fetch.block.action_root
         if self._fetches.get(root) is not fetch:
-            return []  # it is decided, or had to make room
+            return []  # canceled: the height is decided, or newer offers evicted it
         del self._fetches[root]
         if batch is None:
             return []
@@ -112,13 +128,16 @@ class OfferedBatches:
         return list(dict.fromkeys(whole(offer, batch) for offer in fetch.offers.values()))
 
     def decided(self, height: int) -> None:
-        """Ends all fetches up to a decided height. Its batches stay, for nodes that have not decided it yet."""
+        """Cancel all downloads up to a decided height, and stop serving the batches of lower heights.
+
+        The batches of the decided height are still served, because other nodes may not have decided it yet.
+        """
         for root in [root for root, fetch in self._fetches.items() if fetch.block.height <= height]:
-            self._fetches.pop(root).members.clear()  # so that nobody else is asked
+            self._fetches.pop(root).members.clear()  # stops the running download from asking further peers
         self.kept = {root: batch for root, batch in self.kept.items() if batch.block.height >= height}
 
     def _make_room(self, peer_id: str) -> None:
-        """Withdraws the oldest offers of a peer that is about to make one; a fetch without any offer ends."""
+        """Drop a peer's oldest offers to make room for a new one. A download without any offer is canceled."""
         mine = [root for root, fetch in self._fetches.items() if peer_id in fetch.offers]
         for root in mine[: len(mine) - FETCHES_PER_PEER + 1]:
             del self._fetches[root].offers[peer_id]

@@ -1,8 +1,11 @@
-"""Consensus engine of one node: one height after the other, without keys, clock, disk or network.
+"""The consensus engine of a node: a state machine that decides one height after another.
 
-``step`` takes one event and returns effects, as the ``Ready`` loop of etcd's Raft library does. The caller carries the
-effects out in their order and reports the results as events. It reports a vote or a proposal as durable only after it
-has synced it to disk.
+The engine has no access to keys, clock, disk or network. ``step`` takes one event and returns a list of effects, like
+the ``Ready`` loop of etcd's Raft library. The caller performs the effects in order and reports their results as new
+events. It must report a vote or proposal as durable only after syncing it to disk.
+
+The voting rules are in ``height``. This module adds the parts that span heights: timers, vote recovery after a start,
+and the handling of messages that arrive early or late.
 """
 
 from __future__ import annotations
@@ -58,19 +61,22 @@ from agentworld_core.messages import (
 
 
 class ConsensusEngine:
-    """The consensus of one world at one node, which votes or only follows.
+    """The consensus state machine of one node, which either votes as a validator or only follows the votes.
 
-    Safety does not depend on the network, the timers or the lease. It needs ``durable`` to be everything that was
-    reported durable before, or a ``record``, with which the engine first recovers lost votes from its peers. Progress
-    needs a quorum of validators that reach each other within the timeouts.
+    Safety does not depend on the network, the timers or the sequencer lease. It requires that ``durable`` contains
+    everything that was reported durable before the restart, or that a ``record`` is given, in which case the engine
+    first recovers lost votes from its peers. Liveness requires a quorum of validators that can reach each other within
+    the timeouts.
     """
 
     def __init__(self, settings: ConsensusSettings, durable: DurableVotes, record: VoteRecord | None = None):
-        """Raises StateMismatch when another validator has stored the votes."""
+        """Create the engine. Raises StateMismatch if the stored votes belong to another validator."""
         self.recovery: VoteRecovery | None = None
         if settings.validator_id is not None:
             check_owner(durable, settings.validator_id)
             self.recovery = None if record is None else VoteRecovery(settings.validator_id, record, durable)
+        # The value of the last MarkVoteRecord effect (initially the value on disk), and whether this process has
+        # emitted one.
         self._marked_complete = record is None or record.is_complete
         self._has_marked = False
         self.settings = settings
@@ -83,30 +89,32 @@ class ConsensusEngine:
         self._offers = ProposalEquivocationDetector()
         self._backoff = TimeoutBackoff(Round(0, 0))
         self._work_pending = False
+        # The earliest time to propose at this height, which enforces the block interval.
         self._opens_at_ms = 0
+        # A round, and the number of rebroadcasts in it.
         self._ticks: tuple[Round, int] = (Round(0, 0), 0)
-        self._timed: Moment | None = None  # that of the timers that run, None when none does
+        self._timed: Moment | None = None  # None while no timer is running
 
-    # State for observers
+    # Read-only state
 
     @property
     def height(self) -> int | None:
-        """The height being decided; None before the first HeightStarted."""
+        """The height being decided, or None before the first HeightStarted event."""
         return self._voting.height if self._voting is not None else None
 
     @property
     def round(self) -> Round | None:
-        """The round this node is in."""
+        """The current round, or None before the first HeightStarted event."""
         return self._voting.round if self._voting is not None else None
 
     @property
     def is_validator(self) -> bool:
-        """True when this node is a member of the directory in force."""
+        """Whether this node is a member of the membership directory that is active at the current height."""
         return self._voting is not None and self._voting.is_validator
 
     @property
     def proposer(self) -> str | None:
-        """The validator that may propose in this round; None if this node knows of none."""
+        """The id of the validator that may propose in the current round, or None if this node knows of none."""
         voting = self._voting
         if voting is None:
             return None
@@ -114,7 +122,11 @@ class ConsensusEngine:
 
     @property
     def is_follower(self) -> bool:
-        """True when this node does not expect to propose soon: it is no validator, or another one holds the lease."""
+        """Whether this node does not expect to propose soon.
+
+        That is the case if it is not a validator, or if the current round belongs to another validator that holds the
+        lease.
+        """
         voting = self._voting
         if voting is None:
             return False
@@ -124,48 +136,51 @@ class ConsensusEngine:
 
     @property
     def highest_term(self) -> int:
-        """The highest term seen in a lease, a round or the chain. A new lease needs a higher one to be of use."""
+        """The highest term seen in a lease, a round or the chain. A new lease must have a higher term to be usable."""
         if self._voting is None:
             return self._proposers.term
         return max(self._proposers.term, self._voting.round.term)
 
     @property
     def should_yield(self) -> bool:
-        """True when this writer should release the lease, because other validators had to propose in its place.
+        """Whether this node is the sequencer and should release its lease, because its proposals do not get through.
 
-        It may reach the lease store and not the other validators.
+        This happens, for example, if it can reach the lease store but not the other validators, which then have to
+        propose in its place.
         """
         voting, term = self._voting, self._proposers.term
         if voting is None or voting.own_id is None or not self._proposers.holds(voting.own_id, term):
             return False
         if voting.following.left is not None and term <= voting.following.left:
-            # This validator has joined a higher term to catch up. If it took the lease again above its round, a faulty
-            # validator that leads it there could end every round of the others.
+            # This validator has left the term of its lease to catch up with a higher one. If it reacquired the lease
+            # above its new round, a faulty validator that lured it there could abort every round of the other
+            # validators.
             return True
         if voting.round.term != term:
             return False
-        # A new term ends all rounds of this one. So the writer waits until another proposer's block is decided, or
-        # until the rotation has included an honest proposer.
+        # A new term aborts all rounds of the current one. The sequencer therefore waits until another proposer's block
+        # is decided, or until the round-robin rotation has included an honest proposer.
         if voting.round.term == voting.first.term and voting.first.attempt >= WRITER_ATTEMPTS:
             return True
         return voting.in_progress and voting.round.attempt >= WRITER_ATTEMPTS + rotation_for_f_plus_1(voting.directory)
 
     def view(self) -> HeightView | None:
-        """Returns a copy of the state of the height being decided; None before the first HeightStarted."""
+        """Return a copy of the voting state for status reports, or None before the first HeightStarted event."""
         return None if self._voting is None else view_of(self._voting)
 
     @property
     def recovery_state(self) -> RecoveryState:
-        """The state of the vote recovery; DONE for a node that needs none."""
+        """The state of vote recovery. It is DONE for a node that needs no recovery."""
         return RecoveryState.DONE if self.recovery is None else self.recovery.state
 
     def vote_report(
         self, validator_id: str, head: CommitCertificate | None, early: Sequence[Vote | Proposal] = ()
     ) -> VoteReport | None:
-        """Return the validator's messages that this node holds; None before the first HeightStarted.
+        """Return the votes and proposals of a validator that this node holds, for that validator's vote recovery.
 
-        ``head`` is the certificate of the last block. After a restart, only this shows that a record is outdated.
-        ``early`` are verified messages that the caller holds back until the next height.
+        ``head`` is the commit certificate of the last block. After a restart, it is the only proof that the validator's
+        vote record is outdated. ``early`` are verified messages that the caller is holding back until the next height.
+        Return None before the first HeightStarted event.
         """
         voting = self._voting
         if voting is None:
@@ -185,9 +200,10 @@ class ConsensusEngine:
         )
 
     def is_news(self, vote: Vote) -> bool:
-        """False for a vote that is known already, or that is of a decided height and proves no equivocation.
+        """Return whether a received vote is worth verifying and passing to ``step``.
 
-        Most votes arrive more than once. This check is cheap and comes before that of the signature.
+        It is not if the vote is a duplicate, or belongs to a decided height and proves no equivocation. Most votes
+        arrive more than once, so the caller runs this cheap check before it verifies the signature.
         """
         voting = self._voting
         if voting is None or vote.height > voting.height:
@@ -199,7 +215,10 @@ class ConsensusEngine:
     # Inputs
 
     def step(self, now_ms: int, event: Event) -> list[Effect]:
-        """Handles one event at a monotonic time; returns the effects, to be carried out in their order."""
+        """Process one input event, and return the effects that the caller must perform in order.
+
+        ``now_ms`` is the time of a monotonic clock.
+        """
         effects = self._recover(event)
         if isinstance(event, HeightStarted):
             effects.extend(self._start_height(now_ms, event))
@@ -224,7 +243,10 @@ class ConsensusEngine:
         return effects
 
     def _recover(self, event: Event) -> list[Effect]:
-        """Pass the event to the vote recovery. This comes first, because the event may reveal a forgotten vote."""
+        """Pass the event to vote recovery.
+
+        This must happen before the voting rules see the event, because it may reveal a vote that the disk has lost.
+        """
         recovery = self.recovery
         if recovery is None:
             return []
@@ -240,6 +262,7 @@ class ConsensusEngine:
         return effects
 
     def _inform_recovery(self, recovery: VoteRecovery, event: Event) -> list[Effect]:
+        """Record an event that is relevant to vote recovery. Return OwnVoteHeard for an unexpected own vote."""
         match event:
             case VoteReportReceived():
                 recovery.note_report(event)
@@ -250,7 +273,8 @@ class ConsensusEngine:
             case TimerFired(name) if name == f"standby:{self.height}":
                 recovery.is_needed = True
             case VoteReceived(vote) if vote.validator_id == self.settings.validator_id:
-                # A validator that knows of the loss expects such votes. Otherwise the key may be in use elsewhere.
+                # Unknown own votes are expected if the record is known to be incomplete. Otherwise another process may
+                # be using the key, which must be reported.
                 was_complete = recovery.is_complete
                 if recovery.note_heard(event) and was_complete:
                     return [OwnVoteHeard(vote)]
@@ -259,7 +283,10 @@ class ConsensusEngine:
         return []
 
     def _apply_recovery(self, voting: HeightVoting) -> list[Effect]:
-        """Tell the height whether the validator may sign, and which messages it has forgotten."""
+        """Update the recovery state, and pass the permission to sign and the lost messages on to the voting.
+
+        Return a MarkVoteRecord effect if the completeness marker on disk must be written.
+        """
         recovery = self.recovery
         if recovery is None or recovery.state is RecoveryState.DONE:
             return []
@@ -267,7 +294,7 @@ class ConsensusEngine:
         voting.may_sign = recovery.state in (RecoveryState.REPLAYING, RecoveryState.DONE)
         for heard in recovery.forgotten_at(voting.height):
             voting.recall(heard)
-        # An empty record is incomplete without a marker, but only until the replay stores its first vote.
+        # An empty record counts as incomplete even without a marker, but only until the replay stores its first vote.
         needs_marker = recovery.state is RecoveryState.REPLAYING and not self._has_marked
         if recovery.is_complete == self._marked_complete and not needs_marker:
             return []
@@ -295,7 +322,7 @@ class ConsensusEngine:
             case TimerFired(name) if self._timers.fired(name):
                 self._handle_timeout(voting, name.split(":")[0])
             case _:
-                pass  # an answer for a decided height, or a cancelled timer
+                pass  # a result for an already decided height, or a canceled timer
         return []
 
     def _find_equivocation(self, event: Event) -> list[Effect]:
@@ -306,7 +333,7 @@ class ConsensusEngine:
 
     def _handle_timeout(self, voting: HeightVoting, kind: str) -> None:
         if kind == "pace":
-            voting.opened = True  # the caller's timer may fire a little before its clock reaches the time
+            voting.opened = True  # the caller's timer may fire slightly before its clock reaches the time
         elif kind == "rebroadcast":
             tick = self._tick(voting)
             self._ticks = (voting.round, tick + 1)
@@ -315,6 +342,7 @@ class ConsensusEngine:
             voting.on_timeout(kind)
 
     def _start_height(self, now_ms: int, started: HeightStarted) -> list[Effect]:
+        """Start voting on a new height: restore its stored votes, and apply the messages that arrived early."""
         effects: list[Effect] = []
         if self._voting is not None:
             if started.height <= self._voting.height:
@@ -341,7 +369,11 @@ class ConsensusEngine:
     def _handle_other_height(
         self, voting: HeightVoting, height: int, event: VoteReceived | ProposalReceived
     ) -> list[Effect]:
-        """Handles a message of another height: a late vote may prove equivocation, one of the next height is kept."""
+        """Handle a vote or proposal that does not belong to the current height.
+
+        A late vote is checked for equivocation, and a message for the next height is buffered. If the messages prove
+        that this node has fallen behind, the result is a RequestSync effect.
+        """
         if height < voting.height:
             proof = self._decided.compare(event.vote) if isinstance(event, VoteReceived) else None
             return [] if proof is None else [RecordEvidence(proof)]
@@ -351,9 +383,13 @@ class ConsensusEngine:
         return [RequestSync(decided)] if decided is not None and not voting.decided else []
 
     def _set_timers(self, voting: HeightVoting, now_ms: int, *, busy: bool) -> list[SetTimer | CancelTimer]:
+        """Return the effects that start and cancel timers.
+
+        No timer runs unless the height is in progress (``busy``).
+        """
         moment = self._moment(voting) if busy else None
         if moment == self._timed:
-            return []  # as after most votes
+            return []  # the common case: most votes change no timer
         self._timed = moment
         return self._timers.want({} if moment is None else self._wanted_timers(moment, now_ms))
 
@@ -372,14 +408,19 @@ class ConsensusEngine:
         )
 
     def _wanted_timers(self, moment: Moment, now_ms: int) -> dict[str, int]:
+        """Return the timers that should be running, as a map from timer name to delay in milliseconds.
+
+        A name contains the height and usually the round, so a timer of an earlier round never affects the current one.
+        """
         wanted: dict[str, int] = {}
         if not moment.opened:
             wanted[f"pace:{moment.height}"] = self._opens_at_ms - now_ms
         round_, timeouts = moment.round, self.settings.timeouts
         tries = self._backoff.tries(round_)
         place = f"{moment.height}:{round_.term}.{round_.attempt}"
-        # Timeouts of algorithm 1 (see ``height``): line 21, here also for the proposer, since it may fail to build a
-        # block; line 34, on a quorum of prevotes; line 47, on a quorum of precommits.
+        # The timeouts of algorithm 1 (see ``height``). The propose timeout (line 21) also runs at the proposer, which
+        # may fail to build a block. The prevote timeout (line 34) starts on a quorum of prevotes, and the precommit
+        # timeout (line 47) on a quorum of precommits.
         if moment.step is VotingStep.PROPOSE and moment.opened:
             wanted[f"propose:{place}"] = timeouts.propose(tries)
         if moment.step is VotingStep.PREVOTE and moment.has_prevotes:
@@ -389,7 +430,7 @@ class ConsensusEngine:
         if moment.opened:
             wanted[f"stall:{place}"] = 2 * (timeouts.propose(tries) + timeouts.vote(tries))
         if moment.stands_by:
-            # Long enough for a rebroadcast of every member, which is how an older release reveals forgotten votes.
+            # Wait long enough for every member to rebroadcast, because older releases reveal lost votes only that way.
             wanted[f"standby:{moment.height}"] = timeouts.rebroadcast_longest_ms + 2 * timeouts.vote_ms
         wanted[f"rebroadcast:{place}:{moment.tick}"] = timeouts.rebroadcast(moment.tick)
         return wanted
@@ -400,7 +441,11 @@ class ConsensusEngine:
 
 
 class Moment(NamedTuple):
-    """What decides which timers run."""
+    """The parts of the engine's state that determine which timers run. Timers are updated only if these change.
+
+    ``timeouts`` is the number of timers that have fired. It is included so that a timer that is still needed after it
+    has fired is started again.
+    """
 
     height: int
     round: Round
@@ -413,14 +458,17 @@ class Moment(NamedTuple):
     has_precommits: bool
 
 
-# Buffer of messages for the next height, bounded for each sender. Validators do not start a height at the same time.
+# Validators do not start a height at the same time, so messages for the next height are buffered within these limits.
 
 VOTES_PER_VALIDATOR = 8
 PROPOSALS_KEPT = 16
 
 
 class NextHeight:
-    """The verified messages of the height after the current one: the newest few of each sender."""
+    """Buffers verified votes and proposals for the next height, and detects when this node has fallen behind.
+
+    It retains the newest few votes and the newest proposal of each validator.
+    """
 
     def __init__(self) -> None:
         self._votes: dict[str, list[VoteReceived]] = {}
@@ -429,7 +477,7 @@ class NextHeight:
         self._reported = 0
 
     def add(self, event: VoteReceived | ProposalReceived) -> None:
-        """Keeps the message. It can replace messages of the same sender only."""
+        """Buffer a vote or proposal. If the buffer is full, it can evict only messages of the same validator."""
         if isinstance(event, VoteReceived):
             if event.vote.validator_id not in self._votes and len(self._votes) >= MAX_MEMBERS:
                 return
@@ -447,7 +495,7 @@ class NextHeight:
         return [event.vote for event in self._votes.get(validator_id, [])]
 
     def take(self, height: int) -> list[VoteReceived | ProposalReceived]:
-        """Returns the messages of the height, proposals first, and empties the buffer."""
+        """Empty the buffer and return its messages for the given height, proposals first."""
         proposals = [item for item in self._proposals.values() if item.body.proposal.height == height]
         votes = [item for kept in self._votes.values() for item in kept if item.vote.height == height]
         self._proposals.clear()
@@ -455,9 +503,10 @@ class NextHeight:
         return [*proposals, *votes]
 
     def note_height(self, directory: Directory, event: VoteReceived | ProposalReceived, *, own: int) -> int | None:
-        """Returns a decided height from ``own`` on, once for each; None when the message proves none.
+        """Record the height of a peer's message, and return a decided height that this node should sync up to.
 
-        Validators of f + 1 weight vote above it, so an honest one has decided it.
+        If validators with f + 1 weight are voting above a height, an honest validator has decided that height. Each
+        such height is returned only once. Return None if there is no new one at or above ``current_height``.
         """
         if isinstance(event, VoteReceived):
             sender, height = event.vote.validator_id, event.vote.height

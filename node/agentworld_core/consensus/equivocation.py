@@ -1,6 +1,8 @@
-"""Equivocation: its evidence, and its detection in proposals.
+"""Detect equivocation (double signing), and verify and store the evidence.
 
-A validator equivocates when it signs two different votes or proposals for one height, round and phase.
+A validator equivocates if it signs two different votes or proposals for the same *slot*: a height, round and phase. The
+two signed messages together are a proof that anyone with the membership directory can verify. Conflicting proposals are
+detected here, and conflicting votes in ``votes``.
 """
 
 from __future__ import annotations
@@ -25,63 +27,79 @@ from agentworld_core.messages import (
 )
 
 PER_VALIDATOR = 4
-"""Proofs kept against one validator. One is enough to convict it, and a faulty validator can produce any number."""
+"""The most proofs stored against one validator. One is enough, and a faulty validator can produce any number."""
 
 MAX_EVIDENCE = 256
 
 PROPOSING = 0
-"""The phase of a proposal, before the votes on it."""
+"""The phase number used for proposals. It sorts before PREVOTE and PRECOMMIT."""
 
+# Height, term, attempt and phase. A validator may sign one message per slot.
 Place = tuple[int, int, int, int]
 
 
 @message(70, "evidence")
 class Evidence:
-    """The proofs that a node holds, sorted by their content ids."""
+    """The proofs of equivocation that a node holds."""
 
     world_id: Id
     items: Annotated[tuple[Equivocation, ...], items_up_to(MAX_EVIDENCE)]  #: sorted by content id
 
 
 def offender_of(evidence: Equivocation) -> str:
-    """Returns the id of the validator that equivocated."""
+    """Return the id of the validator that equivocated."""
     return _signer(evidence.first)
 
 
 def place_of(signed: Vote | Proposal) -> Place:
-    """Returns height, term, attempt and phase (``PROPOSING`` for a proposal). A validator may sign once for each."""
+    """Return the slot of a vote or proposal: (height, term, attempt, phase).
+
+    The phase of a proposal is ``PROPOSING``. A validator may sign only one message per slot.
+    """
     phase = signed.phase if isinstance(signed, Vote) else PROPOSING
     return (signed.height, signed.term, signed.attempt, phase)
 
 
 def phase_name(evidence: Equivocation) -> str:
-    """Returns what was signed twice: ``proposal``, ``prevote`` or ``precommit``; the number of an unknown phase."""
+    """Return the kind of message that was signed twice: ``proposal``, ``prevote`` or ``precommit``.
+
+    An unknown phase is returned as its number.
+    """
     phase = place_of(evidence.first)[3]
     return {PROPOSING: "proposal", PREVOTE: "prevote", PRECOMMIT: "precommit"}.get(phase, str(phase))
 
 
 def contradicts(first: Vote | Proposal, second: Vote | Proposal) -> bool:
-    """True when one validator signed both for one height, round and phase, and they name different blocks."""
+    """Return whether one validator signed both messages for the same slot, but for different blocks."""
     same = (first.world_id, _signer(first), place_of(first)) == (second.world_id, _signer(second), place_of(second))
     return same and type(first) is type(second) and first.block_hash != second.block_hash
 
 
 def evidence_of(first: Vote | Proposal, second: Vote | Proposal) -> Equivocation:
-    """Returns the evidence of two contradicting votes or proposals. Their order in the arguments does not matter."""
+    """Build the proof of equivocation from two conflicting votes or proposals.
+
+    The messages are sorted by block hash, so the result does not depend on the order of the arguments.
+    """
     if (first.block_hash or "") > (second.block_hash or ""):
         first, second = second, first
     return Equivocation(first=first, second=second)
 
 
 def evidence_in(first: CommitCertificate, second: CommitCertificate) -> list[Equivocation]:
-    """Returns the evidence against all who have signed both certificates, if these are of one round and two blocks."""
+    """Return a proof of equivocation for each validator that signed both commit certificates.
+
+    The result is empty unless the certificates are for different blocks in the same height and round.
+    """
     votes = {item.validator_id: vote_in(first, item) for item in first.votes}
     pairs = [(votes[item.validator_id], vote_in(second, item)) for item in second.votes if item.validator_id in votes]
     return [evidence_of(*pair) for pair in pairs if contradicts(*pair)]
 
 
 def check_equivocation(evidence: Equivocation, directory: Directory) -> None:
-    """Raises a typed error unless both verify under the directory of their height and contradict each other."""
+    """Verify a proof of equivocation against the membership directory of its height.
+
+    Raises an AgentWorldError unless both messages are validly signed, conflict, and are sorted by block hash.
+    """
     for signed in (evidence.first, evidence.second):
         if isinstance(signed, Vote):
             verify_vote(directory, signed)
@@ -94,12 +112,12 @@ def check_equivocation(evidence: Equivocation, directory: Directory) -> None:
 
 
 def evidence_id(evidence: Equivocation) -> str:
-    """Returns the content id of the proof."""
+    """Return the content id (hash) that identifies a proof of equivocation."""
     return content_id(encode(evidence))
 
 
 class EvidenceSet:
-    """The proofs that a node knows: a bounded set that only grows, with one proof for each height, round and phase."""
+    """The proofs of equivocation that a node knows: a bounded, grow-only set with one proof per validator and slot."""
 
     def __init__(self, items: Iterable[Equivocation] = ()):
         self._items: dict[str, Equivocation] = {}
@@ -111,13 +129,13 @@ class EvidenceSet:
         return len(self._items)
 
     def lacks(self, evidence: Equivocation) -> bool:
-        """True when ``add`` would add the proof: it is new, and there is room for it."""
+        """Return whether ``add`` would store the proof: its slot has no proof yet, and the set has room for it."""
         places = self._places.get(offender_of(evidence), {})
         room = len(places) < PER_VALIDATOR and len(self._items) < MAX_EVIDENCE
         return room and place_of(evidence.first) not in places
 
     def add(self, evidence: Equivocation) -> bool:
-        """Adds a checked proof; returns whether the set lacked it."""
+        """Add a verified proof. Return False if its slot already has a proof or the set has no room for it."""
         if not self.lacks(evidence):
             return False
         self._items[evidence_id(evidence)] = evidence
@@ -125,19 +143,22 @@ class EvidenceSet:
         return True
 
     def get(self, content_hash: str) -> Equivocation | None:
-        """Returns the proof with this content id, or None."""
+        """Return the proof with this content id, or None."""
         return self._items.get(content_hash)
 
     def items(self) -> list[tuple[str, Equivocation]]:
-        """Returns every proof with its content id, sorted by it."""
+        """Return all (content id, proof) pairs, sorted by content id."""
         return sorted(self._items.items(), key=lambda item: item[0])
 
     @property
     def hash(self) -> str:
-        """A digest of the offences: equal on two nodes as soon as neither lacks a proof that the other holds."""
-        # The digest does not cover the proofs themselves. Three different votes in one place make three proofs, and
-        # each node keeps the first that it saw. Once a validator has the highest number of proofs, nodes may hold
-        # different ones too.
+        """A digest of the recorded offenses, which two nodes compare to find out whether they need to sync.
+
+        The digests are equal once neither node would add a proof that the other one holds.
+        """
+        # The digest covers the slots, not the proofs. Three conflicting votes in one slot yield three different proofs,
+        # and each node stores the first one that it sees. Once a validator has the maximum number of proofs, nodes may
+        # also hold proofs for different slots, so the slots are left out as well.
         says: list[Value] = [
             [name, "enough"] if len(places) >= PER_VALIDATOR else [name, *(list(place) for place in sorted(places))]
             for name, places in sorted(self._places.items())
@@ -145,7 +166,7 @@ class EvidenceSet:
         return content_id(encode_value("full" if len(self._items) >= MAX_EVIDENCE else says))
 
     def as_message(self, world_id: str) -> Evidence:
-        """Returns all proofs, sorted by their content ids."""
+        """Return the wire message that lists all proofs, sorted by content id."""
         return Evidence(world_id=world_id, items=tuple(item for _, item in self.items()))
 
 
@@ -153,20 +174,26 @@ def _signer(signed: Vote | Proposal) -> str:
     return signed.validator_id if isinstance(signed, Vote) else signed.proposer_id
 
 
-# Detection of equivocating proposals: two blocks of one proposer in one round.
+# Detection of conflicting proposals: two different blocks from one proposer in one round.
 
 ROUNDS_PER_PROPOSER = 16
 
 
 class ProposalEquivocationDetector:
-    """The first proposal of each validator in each of its latest rounds, without the block."""
+    """Detects validators that propose two different blocks in one round.
+
+    It remembers the first proposal, without its block, of each validator in each of that validator's latest rounds.
+    """
 
     def __init__(self) -> None:
         self._seen: dict[str, dict[tuple[int, Round], Proposal]] = {}
         self._reported: dict[tuple[str, int], None] = {}
 
     def note(self, proposal: Proposal) -> Equivocation | None:
-        """Records a verified proposal; returns the proposer's first equivocation at the height, if any."""
+        """Record a verified proposal, and return a proof if it conflicts with an earlier one.
+
+        Only the first conflict of each proposer at each height is reported. Return None in all other cases.
+        """
         name, place = proposal.proposer_id, (proposal.height, round_of(proposal))
         if name not in self._seen and len(self._seen) >= MAX_MEMBERS:
             return None
@@ -184,7 +211,7 @@ class ProposalEquivocationDetector:
         return list(self._seen.get(proposer_id, {}).values())
 
     def forget_below(self, height: int) -> None:
-        """Forgets the proposals below the height."""
+        """Drop the proposals and reported conflicts of all heights below ``height``."""
         for name in list(self._seen):
             self._seen[name] = {place: item for place, item in self._seen[name].items() if place[0] >= height}
             if not self._seen[name]:

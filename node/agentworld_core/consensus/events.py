@@ -1,7 +1,8 @@
-"""Events and effects of the consensus engine, as plain data.
+"""The inputs (events), outputs (effects) and settings of the consensus engine, as plain data.
 
-The caller owns keys, disk, clock and network. It verifies received messages, carries out the effects, and answers with
-the next event. The engine never asks for the broadcast of a message before the caller has reported it as durable.
+The engine's caller owns the keys, disk, clock and network. It verifies received messages, performs the effects, and
+reports their results as events. Votes are written ahead: the engine never requests the broadcast of an own message
+before the caller has reported it as durable.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from agentworld_core.messages import (
 
 @dataclass(frozen=True, kw_only=True)
 class Timeouts:
-    """The timeouts of a validator in milliseconds: first value, increase with each attempt, and limit.
+    """The consensus timeouts in milliseconds. Each has an initial value and grows with every attempt, up to a limit.
 
-    ``propose_ms`` should exceed the time to build, send and execute a block; ``vote_ms`` the time to send a vote.
+    ``propose_ms`` should exceed the time to build, send and execute a block, and ``vote_ms`` the time to send a vote.
     """
 
     propose_ms: int = 3000
@@ -39,21 +40,28 @@ class Timeouts:
     rebroadcast_longest_ms: int = 8000
 
     def propose(self, attempt: int) -> int:
-        """Returns the timeout for a proposal in this attempt."""
+        """Return how many milliseconds to wait for a proposal after ``attempt`` failed attempts at the height."""
         return min(self.propose_ms + attempt * self.propose_step_ms, self.longest_ms)
 
     def vote(self, attempt: int) -> int:
-        """Returns the timeout for a quorum on one block, counted from a quorum of votes, in this attempt."""
+        """Return how many milliseconds to wait for agreement on one block once a quorum has voted.
+
+        ``attempt`` is the number of failed attempts at the height.
+        """
         return min(self.vote_ms + attempt * self.vote_step_ms, self.longest_ms)
 
     def rebroadcast(self, tick: int) -> int:
-        """Returns the time before the next rebroadcast. It doubles up to its limit."""
+        """Return the delay in milliseconds before the next rebroadcast. It doubles with each one, up to a limit."""
         return int(min(self.rebroadcast_ms * 2 ** min(tick, 16), self.rebroadcast_longest_ms))
 
 
 @dataclass(frozen=True, kw_only=True)
 class ConsensusSettings:
-    """The identity and the timing of a node; ``validator_id`` is None for a node that does not vote."""
+    """The identity and timing settings of a node's consensus engine.
+
+    ``validator_id`` is None for a node that does not vote. In a ``leaseless`` world there is no sequencer, and the
+    validators propose round-robin.
+    """
 
     world_id: str
     validator_id: str | None
@@ -64,7 +72,10 @@ class ConsensusSettings:
 
 @dataclass(frozen=True)
 class LockedValue:
-    """A block with a quorum of prevotes, their round, and the prevotes themselves, which prove it to others."""
+    """A block that a quorum prevoted in ``round``: Tendermint's locked value or valid value.
+
+    ``polka`` holds those prevotes, which prove the quorum to other validators.
+    """
 
     round: Round
     body: ProposalBody
@@ -78,14 +89,14 @@ class LockedValue:
 
 @dataclass(frozen=True, kw_only=True)
 class DurableVotes:
-    """The signed votes and proposals of this validator, and its locks, as read back from its disk."""
+    """The signed votes, proposals and locks of this validator, as loaded from its disk at startup."""
 
     votes: tuple[Vote, ...] = ()
     proposals: tuple[ProposalBody, ...] = ()
     locks: tuple[LockedValue, ...] = ()
 
     def select(self, wanted: Callable[[int], bool]) -> DurableVotes:
-        """Returns those of the wanted heights."""
+        """Return a copy with only the votes, proposals and locks whose height satisfies ``wanted``."""
         return DurableVotes(
             votes=tuple(vote for vote in self.votes if wanted(vote.height)),
             proposals=tuple(body for body in self.proposals if wanted(body.proposal.height)),
@@ -95,10 +106,11 @@ class DurableVotes:
 
 @dataclass(frozen=True, kw_only=True)
 class VoteRecord:
-    """The extent of a validator's vote record on disk; both heights are 0 if it holds no signed message.
+    """A summary of the votes and proposals on a validator's disk, which vote recovery uses at startup.
 
-    ``is_complete`` is False for a new record, and for one that has turned out to be outdated. ``recovered_at`` is the
-    height of the last MarkVoteRecord: messages below it no longer matter, even if the record does not have them.
+    ``first_height`` and ``last_height`` are 0 if the record holds no signed message. ``is_complete`` is False for a new
+    record, and for one that has turned out to be outdated. ``recovered_at`` is the height of the last MarkVoteRecord
+    effect: messages below that height no longer matter, even if the record does not have them.
     """
 
     is_complete: bool = False
@@ -107,16 +119,17 @@ class VoteRecord:
     recovered_at: int = 0
 
 
-# Events
+# Events: the inputs of the engine
 
 
 @dataclass(frozen=True)
 class HeightStarted:
-    """The parent is committed and durable here; ``directory`` is in force at ``height``.
+    """Event: the parent block is committed and durable on this node, so voting on ``height`` can start.
 
-    ``parent_round`` is the round in which the parent block was made, (0, 0) at the first height. Lower terms are fenced
-    off. ``certificate`` is the checked one of the parent, if the caller has it. Its votes are compared with the
-    received ones to find equivocation.
+    ``directory`` is the membership directory that is active at ``height``. ``parent_round`` is the round in which the
+    parent was built, or (0, 0) at the first height. Messages of lower terms are fenced off. ``certificate`` is the
+    parent's verified commit certificate, if the caller has it. The engine compares its votes with the received votes to
+    detect equivocation.
     """
 
     height: int
@@ -127,7 +140,10 @@ class HeightStarted:
 
 @dataclass(frozen=True)
 class LeaseObserved:
-    """The writer lease as this node sees it now; ``holder`` is None for a released or expired lease."""
+    """Event: the term or holder of the sequencer lease, as this node sees it, has changed.
+
+    ``holder`` is None if the lease is released or has expired.
+    """
 
     term: int
     holder: str | None
@@ -135,14 +151,17 @@ class LeaseObserved:
 
 @dataclass(frozen=True)
 class WorkPending:
-    """Whether the next block would have content: actions in the mempool, or a directory change."""
+    """Event: reports whether there is anything to put in a block (mempool actions or a membership change)."""
 
     pending: bool
 
 
 @dataclass(frozen=True)
 class ProposalReceived:
-    """A verified proposal from ``receive_proposal``; ``revoked`` is True if this node knows its key to be revoked."""
+    """Event: a proposal has arrived and passed ``receive_proposal``.
+
+    ``revoked`` is True if this node knows that the signing key is revoked.
+    """
 
     body: ProposalBody
     revoked: bool = False
@@ -150,7 +169,10 @@ class ProposalReceived:
 
 @dataclass(frozen=True)
 class VoteReceived:
-    """A verified vote from ``receive_vote``; ``revoked`` is True if this node knows its key to be revoked."""
+    """Event: a vote has arrived and passed ``receive_vote``.
+
+    ``revoked`` is True if this node knows that the signing key is revoked.
+    """
 
     vote: Vote
     revoked: bool = False
@@ -158,7 +180,9 @@ class VoteReceived:
 
 @dataclass(frozen=True)
 class BlockBuilt:
-    """The answer to BuildBlock: a signed block and its batch, or None without anything to propose."""
+    """Event: the result of a BuildBlock effect, which is a signed block with its batch, or None if there is nothing to
+    propose.
+    """
 
     height: int
     round: Round
@@ -167,7 +191,7 @@ class BlockBuilt:
 
 @dataclass(frozen=True)
 class ProposalValidated:
-    """The answer to ValidateProposal. ``valid`` depends only on the block, its batch and its parent."""
+    """Event: the result of a ValidateProposal effect. ``valid`` depends only on the block, its batch and its parent."""
 
     height: int
     block_hash: str
@@ -176,30 +200,30 @@ class ProposalValidated:
 
 @dataclass(frozen=True)
 class VoteDurable:
-    """The answer to PersistVote: the vote, signed, is on disk."""
+    """Event: a PersistVote effect has finished, so the signed vote is on disk and may be broadcast."""
 
     vote: Vote
 
 
 @dataclass(frozen=True)
 class ProposalDurable:
-    """The answer to PersistProposal: the proposal, signed, is on disk."""
+    """Event: a PersistProposal effect has finished, so the signed proposal is on disk and may be broadcast."""
 
     body: ProposalBody
 
 
 @dataclass(frozen=True)
 class TimerFired:
-    """The timer of this name has run out."""
+    """Event: the timer that a SetTimer effect started under this name has expired."""
 
     name: str
 
 
 @dataclass(frozen=True, kw_only=True)
 class VoteReportReceived:
-    """A peer's report of this validator's votes, checked by ``verify_report``.
+    """Event: a peer has reported the votes of this validator that it holds, and ``verify_report`` has passed.
 
-    ``is_supported`` is False for a member that runs a release without reports. The caller then passes an empty report
+    ``is_supported`` is False if the peer runs a release without vote reports. The caller then passes an empty report
     with the greatest height that it knows of.
     """
 
@@ -211,12 +235,12 @@ class VoteReportReceived:
 
 @dataclass(frozen=True)
 class PeersAsked:
-    """Every connected peer has sent its vote report, or has had enough time to do so."""
+    """Event: every connected peer has sent its report for vote recovery, or has had enough time to do so."""
 
 
 @dataclass(frozen=True)
 class MissingReportsWaived:
-    """An administrator lets this validator sign with the vote reports of a quorum, instead of all members."""
+    """Event: an administrator allows this validator to resume voting with reports from a quorum, not all members."""
 
 
 Event = (
@@ -236,12 +260,12 @@ Event = (
 )
 
 
-# Effects
+# Effects: the outputs of the engine, which the caller performs
 
 
 @dataclass(frozen=True)
 class BuildBlock:
-    """Make a block for this round on top of the parent, and answer with BlockBuilt."""
+    """Effect: build a block for this round on top of the last committed block, and reply with BlockBuilt."""
 
     height: int
     round: Round
@@ -249,14 +273,14 @@ class BuildBlock:
 
 @dataclass(frozen=True)
 class ValidateProposal:
-    """Execute the batch on the parent, compare all roots, and answer with ProposalValidated."""
+    """Effect: execute the proposed batch on its parent block, compare all roots, and reply with ProposalValidated."""
 
     body: ProposalBody
 
 
 @dataclass(frozen=True)
 class PersistVote:
-    """Sign the vote, store it in one record with its lock, sync the disk, and answer with VoteDurable."""
+    """Effect: sign the vote, store it atomically with its lock, sync the disk, and reply with VoteDurable."""
 
     vote: Vote
     lock: LockedValue | None
@@ -264,28 +288,28 @@ class PersistVote:
 
 @dataclass(frozen=True)
 class PersistProposal:
-    """Sign the proposal, store it, sync the disk, and answer with ProposalDurable."""
+    """Effect: sign the proposal, store it, sync the disk, and reply with ProposalDurable."""
 
     body: ProposalBody
 
 
 @dataclass(frozen=True)
 class BroadcastVote:
-    """Send the vote to all members. It may be the vote of another validator."""
+    """Effect: send the vote to all members. It may be another validator's vote that this node relays."""
 
     vote: Vote
 
 
 @dataclass(frozen=True)
 class BroadcastProposal:
-    """Send the proposal to all members. It may be the proposal of another validator."""
+    """Effect: send the proposal to all members. It may be another validator's proposal that this node relays."""
 
     body: ProposalBody
 
 
 @dataclass(frozen=True)
 class SetTimer:
-    """Answer with TimerFired of this name after the delay."""
+    """Effect: start a timer, and reply with a TimerFired event of the same name after the delay."""
 
     name: str
     delay_ms: int
@@ -293,16 +317,17 @@ class SetTimer:
 
 @dataclass(frozen=True)
 class CancelTimer:
-    """Cancel the timer of this name."""
+    """Effect: cancel the timer that SetTimer started under this name."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class Commit:
-    """The height is decided: execute the block if necessary, store block, batch and certificate, start the next height.
+    """Effect: store the decided block with its batch and certificate, and then start the next height.
 
-    After a restart, or on a node that does not vote, this process may not have executed the block yet.
+    The caller must first execute the block if it has not done so yet, as after a restart or on a node that does not
+    vote.
     """
 
     body: ProposalBody
@@ -311,16 +336,16 @@ class Commit:
 
 @dataclass(frozen=True)
 class RecordEvidence:
-    """Store and publish the proof of an equivocation."""
+    """Effect: store and publish a proof that a validator has signed conflicting messages."""
 
     evidence: Equivocation
 
 
 @dataclass(frozen=True)
 class OwnVoteHeard:
-    """Log that another node sent a vote under this validator's key that is not stored here.
+    """Effect: log that a peer sent a vote that is signed with this validator's key but missing from its disk.
 
-    Either the disk lost the vote, or the key is stolen. The vote binds this validator like a stored one.
+    Either the disk has lost the vote or the key is stolen. The validator treats the vote as binding, like a stored one.
     """
 
     vote: Vote
@@ -328,7 +353,7 @@ class OwnVoteHeard:
 
 @dataclass(frozen=True)
 class MarkVoteRecord:
-    """Store whether the vote record is complete, for the ``VoteRecord`` of the next start."""
+    """Effect: persist whether this validator's vote record is complete, for the ``VoteRecord`` of the next start."""
 
     is_complete: bool
     height: int
@@ -336,7 +361,7 @@ class MarkVoteRecord:
 
 @dataclass(frozen=True)
 class RequestSync:
-    """Other nodes have decided ``height``, this node has not: fetch the committed blocks up to it."""
+    """Effect: fetch the committed blocks up to ``height``, which other nodes have decided but this node has not."""
 
     height: int
 

@@ -1,12 +1,15 @@
-"""Consensus on one height: Tendermint.
+"""The Tendermint voting rules for a single height.
 
-Comments give the lines of algorithm 1 in Buchman, Kwon and Milosevic, "The latest gossip on BFT consensus" (2018). Its
-2f + 1 is a quorum here, its f + 1 the least weight that includes an honest validator, and nil is ``None``.
+Line numbers in comments refer to algorithm 1 in Buchman, Kwon and Milosevic, "The latest gossip on BFT consensus"
+(2018). The paper's 2f + 1 is a quorum by weight here, its f + 1 is the smallest weight that must include an honest
+validator, and nil is ``None``. A *polka* is a quorum of prevotes for one block in one round.
 
-The round is ``(lease term, attempt)``. Safety needs only the order of rounds, so a new lease term is a higher round.
-The lease chooses the proposer. It affects progress, never which block is decided.
+Unlike in the paper, a round is the pair ``(lease term, attempt)``. Safety needs only a total order of rounds, so a new
+lease term is simply a higher round. The holder of the lease, the sequencer, proposes first. The lease affects liveness,
+but never which block is decided.
 
-The rules are applied until none of them changes anything. The order in which messages arrive therefore does not matter.
+Event handlers mostly just record their input. ``advance`` then applies the rules until none of them changes the state,
+so the order in which messages arrive does not matter.
 """
 
 from __future__ import annotations
@@ -55,7 +58,11 @@ from agentworld_core.messages import (
 
 
 class HeightVoting:
-    """The state of one height: round, step, lock and valid value, with the votes and proposals received."""
+    """The Tendermint state machine for one height: round, step, lock, valid value, and the received messages.
+
+    The engine calls an ``on_*`` handler for each event, then ``advance``, and collects the output with
+    ``take_effects``.
+    """
 
     def __init__(self, settings: ConsensusSettings, started: HeightStarted, proposers: Proposers):
         self.settings = settings
@@ -73,14 +80,16 @@ class HeightVoting:
         self.locked: LockedValue | None = None
         self.valid: LockedValue | None = None
         self.decided = False
+        # Whether the block interval has passed. This node does not propose before that.
         self.opened = False
         self.work_pending = False
         self.own = OwnVotes()
         self.forgotten = ForgottenVotes()
         self.may_sign = True
-        """False while the validator abstains, because it may have forgotten votes (see ``recovery``)."""
+        """False while the validator abstains, because its disk may have lost votes (see ``recovery``)."""
         self._build_requested = False
         self._built: BlockBuilt | None = None
+        # Whether a block is valid, by block hash. Blocks that have not been executed yet have no entry.
         self.verdicts: dict[str, bool] = {}
         self._validating: dict[str, None] = {}
         self._asked_sync = False
@@ -88,12 +97,15 @@ class HeightVoting:
 
     @property
     def is_validator(self) -> bool:
-        """True when this node is a member at this height."""
+        """Whether this node is a member of the membership directory at this height."""
         return self.own_id is not None
 
     @property
     def in_progress(self) -> bool:
-        """True when the height needs a decision: actions are pending, or other validators have begun to vote."""
+        """Whether this validator is working on the height, because actions are pending or voting has started.
+
+        It is False once the height is decided, and on a node that does not vote.
+        """
         if self.decided or not self.is_validator:
             return False
         if self.locked is not None or self.valid is not None or self.proposals.seen:
@@ -103,21 +115,21 @@ class HeightVoting:
         return self.work_pending
 
     def may_propose(self) -> bool:
-        """True when this node knows itself to be the proposer of the round."""
+        """Return whether this node is the proposer of the current round, as far as it knows."""
         whose = self.proposers.live(self.round, height=self.height, directory=self.directory)
         return self.own_id is not None and whose == self.own_id
 
     def take_effects(self) -> list[Effect]:
-        """Returns the effects since the last call. The caller must carry them out in this order."""
+        """Return and clear the effects produced since the last call. The caller must perform them in order."""
         effects, self._effects = self._effects, []
         return effects
 
-    # Events
+    # Event handlers
 
     def restore(self, durable: DurableVotes) -> None:
-        """Restores the round, lock, votes and proposals that this validator stored at this height.
+        """Restore the round, lock, votes and proposals that this validator stored at this height before a restart.
 
-        Raises StateMismatch when the lock of a stored precommit is missing.
+        Raises StateMismatch if a precommit for a block was stored without its lock.
         """
         reached = [round_of(vote) for vote in durable.votes]
         reached += [round_of(body.proposal) for body in durable.proposals]
@@ -133,42 +145,49 @@ class HeightVoting:
             self._note_own_proposal(body)
         for vote in sorted(durable.votes, key=lambda vote: (round_of(vote), vote.phase)):
             self._note_own_vote(vote)
-            # A precommit implies a lock of its round (lines 38 to 40). Without the lock, this validator could prevote
-            # another block and so break safety.
+            # A precommit for a block implies a lock in its round (lines 38 to 40). Without the lock, this validator
+            # could prevote another block, which would violate safety.
             held = self.locked.round if self.locked is not None else Round(-1, 0)
             if vote.phase == PRECOMMIT and vote.block_hash is not None and round_of(vote) > held:
                 raise StateMismatch("a stored precommit lacks its lock", field="locks", value=vote.block_hash)
         self.step = self.own.step(self.round)
 
     def recall(self, heard: VoteReceived | Proposal) -> None:
-        """Bind this validator to an own message of this height that its disk has lost and another node has kept."""
+        """Record an own vote or proposal that the disk has lost and a peer has reported, so it is never
+        contradicted.
+        """
         if isinstance(heard, Proposal):
             self.forgotten.note_proposal(heard)
         elif self._in_scope(heard.vote) and self.book.counts(heard.vote):
             self.forgotten.note_vote(heard)
 
     def on_lease(self) -> None:
-        """The writer or the term of its lease has changed. A higher term starts a higher round."""
+        """Handle a change of the sequencer lease. A higher term starts a new round."""
         if not self.decided and self.proposers.term > self.round.term:
             self._start_round(Round(self.proposers.term, 0))
         elif self._built is not None and self._built.made is None:
-            # A leader that is short of CPU can renew its lease too late, and builds nothing in between. Without
-            # another request it would stay silent until the round times out.
+            # A sequencer that is short of CPU may renew its lease late, and builds no block while the lease has lapsed.
+            # Without another build request it would propose nothing until the round times out.
             self._build_requested = False
 
     def on_work(self, pending: bool) -> None:
-        """Actions or a directory change are pending, or no longer are."""
+        """Record whether there is work for a block. New work allows another build request in the same round."""
         if pending and not self.work_pending:
             self._build_requested = False
         self.work_pending = pending
 
     def on_proposal(self, event: ProposalReceived) -> None:
-        """A verified proposal of this height has arrived."""
+        """Handle a verified proposal for this height.
+
+        It is accepted if it comes from the proposer of the current round. It waits if its round is in the future or its
+        proposer is not yet confirmed.
+        """
         body, proposal = event.body, event.body.proposal
         round_, block_hash = round_of(proposal), proposal.block_hash
         if self.decided or not self._in_scope(proposal) or body.block.term < self.first.term:
             return
-        # An honest validator voted for the block, so a quorum may decide it in any round: keep it, whatever its round.
+        # If an honest validator has voted for the block, a quorum may decide it in any round. We then need the block to
+        # commit it, even if this proposal is for a past round.
         if self.book.is_backed(block_hash):
             self.proposals.keep(body)
         if round_ < self.round or event.revoked:
@@ -180,7 +199,7 @@ class HeightVoting:
             self.proposals.wait(body)
 
     def on_vote(self, event: VoteReceived) -> None:
-        """A verified vote of this height has arrived."""
+        """Count a verified vote for this height, and report it if it is an equivocation or an unknown own vote."""
         vote = event.vote
         if not self._in_scope(vote) or not self.book.counts(vote):
             return
@@ -192,60 +211,66 @@ class HeightVoting:
             self._effects.append(RecordEvidence(evidence))
 
     def on_built(self, built: BlockBuilt) -> None:
-        """Keep the result of a build for this round. The block is proposed as soon as this node may propose."""
+        """Store the block that was built for the current round. It is proposed as soon as this node may propose."""
         if built.round == self.round and self._build_requested:
             self._built = built
 
     def on_validated(self, block_hash: str, valid: bool) -> None:
-        """The validity of a block is known."""
+        """Record whether a block is valid. Results that were not requested are ignored."""
         if block_hash in self._validating:
             del self._validating[block_hash]
             self.verdicts[block_hash] = valid
 
     def on_vote_durable(self, vote: Vote) -> None:
-        """An own vote is on disk. Only now it is counted and sent, so a crash cannot lead to a second, other vote."""
+        """Count and broadcast an own vote that has reached the disk.
+
+        If it were sent any earlier, a crash could make the validator forget it and sign a conflicting vote.
+        """
         self._note_own_vote(vote)
         self._effects.append(BroadcastVote(vote))
 
     def on_proposal_durable(self, body: ProposalBody) -> None:
-        """An own proposal is on disk. Only now it is accepted and sent, so a crash cannot lead to a second one."""
+        """Accept an own proposal that has reached the disk, and broadcast it if its round is still current.
+
+        If it were sent any earlier, a crash could make the validator forget it and propose a second block.
+        """
         self._note_own_proposal(body)
         if round_of(body.proposal) == self.round and not self.decided:
             self._effects.append(BroadcastProposal(body))
 
     def on_timeout(self, kind: str) -> None:
-        """A timeout of this round has passed: propose, prevote, precommit or stall."""
+        """Handle a timeout of the current round. ``kind`` is propose, prevote, precommit or stall."""
         if kind == "propose" and self.step is VotingStep.PROPOSE:
-            # Lines 57 to 60: there is no valid proposal in time, so prevote nil.
+            # Lines 57 to 60: no valid proposal arrived in time, so prevote nil.
             self._vote(PREVOTE, None)
         elif kind == "prevote" and self.step is VotingStep.PREVOTE:
             # Lines 61 to 64: a quorum has prevoted, but no block got a quorum of prevotes in time, so precommit nil.
             self._vote(PRECOMMIT, None)
         elif kind == "precommit":
-            # Lines 65 to 67: no block got a quorum of precommits in time, so start the next round. Not in the paper:
-            # when even an honest proposer of the rotation got no quorum, the other validators may be in a higher term,
-            # so this one joins them.
+            # Lines 65 to 67: no block got a quorum of precommits in time, so start the next round. Not in the paper: if
+            # the rotation has included an honest proposer and still got no quorum, the other validators may be in a
+            # higher term, so try to join that term instead.
             tried = self.round.attempt + 1 - WRITER_ATTEMPTS
             if tried <= 0 or tried % rotation_for_f_plus_1(self.directory) or not self._join_higher_term():
                 self._start_round(Round(self.round.term, self.round.attempt + 1))
         elif kind == "stall" and self.book.tally(self.round, PRECOMMIT).weight < self.book.quorum:
-            # Not in the paper, where all validators go through the same rounds. Here they may be in different terms,
-            # and then no round gets the quorum of precommits that line 47 needs to leave it.
+            # Not in the paper, where all validators go through the same rounds. Here they may be split across terms,
+            # and then no round gets the quorum of precommits that line 47 requires for leaving it.
             self._join_higher_term()
 
     def on_rebroadcast(self, tick: int) -> None:
-        """The height is still undecided, and other validators may have missed messages."""
+        """Resend the messages of this undecided height, which other validators may have missed."""
         self._asked_sync = False
         self._effects.extend(what_to_repeat(self, tick))
 
     def advance(self) -> None:
-        """Applies the rules until none of them changes anything."""
+        """Apply the voting rules until none of them changes the state, or the height is decided."""
         while not self.decided and (
             self._decide() or self._skip_round() or self._accept_waiting() or self._update_valid() or self._take_step()
         ):
             pass
 
-    # Rules; each returns whether it changed anything
+    # Voting rules. Each rule that ``advance`` calls returns whether it changed the state.
 
     def _decide(self) -> bool:
         # Lines 49 to 51: a quorum of precommits for a block in any round decides the height. The block need not be
@@ -264,7 +289,8 @@ class HeightVoting:
         return False
 
     def _skip_round(self) -> bool:
-        # Lines 55 and 56: f + 1 validators are in a higher round. One of them is honest, so the round can be reached.
+        # Lines 55 and 56: validators with f + 1 weight are in a higher round. At least one of them is honest, so it is
+        # safe to skip to that round.
         reached = self.book.latest_honest_round()
         if reached is None or reached <= self.round:
             return False
@@ -272,8 +298,8 @@ class HeightVoting:
         return True
 
     def _accept_waiting(self) -> bool:
-        # Lines 22 and 28 take proposals of the proposer of the round only. The proposer of a term is its writer,
-        # which this node may learn after the proposal, or not at all. Then prevotes of f + 1 validators prove it.
+        # Lines 22 and 28 accept a proposal only from the proposer of the round. This node may learn the sequencer of a
+        # term only after its proposal, or never. Prevotes with f + 1 weight then confirm the proposer instead.
         if self.proposals.accepted(self.round) is not None:
             return False
         owner = self.proposers.proposer_of(self.round, height=self.height, directory=self.directory)
@@ -284,8 +310,8 @@ class HeightVoting:
         return False
 
     def _update_valid(self) -> bool:
-        # Lines 36, 42 and 43: the valid value is the latest block with a quorum of prevotes. This validator proposes it
-        # in its next turn, because others may be locked on it.
+        # Lines 36, 42 and 43: the valid value is the latest block with a polka. This validator proposes it again on its
+        # next turn, because other validators may be locked on it.
         for round_, block_hash in reversed(self.book.agreed(PREVOTE)):
             if round_ > self.round or (self.valid is not None and round_ <= self.valid.round):
                 continue
@@ -323,7 +349,7 @@ class HeightVoting:
         if body is None:
             return False
         block_hash, since = body.proposal.block_hash, valid_round(body.proposal)
-        # Line 28: a proposal that names a valid round counts once this node has seen the quorum of prevotes itself.
+        # Line 28: before voting on a proposal that names a valid round, this node must see that round's polka itself.
         if since is not None and not self.book.has_polka(since, block_hash):
             return False
         # Lines 22 to 33: prevote the block if the lock allows it and it is valid, otherwise nil.
@@ -340,7 +366,7 @@ class HeightVoting:
 
     def _precommit(self) -> bool:
         prevotes = self.book.tally(self.round, PREVOTE)
-        # Lines 44 to 46: on a quorum of prevotes for nil, precommit nil. An older lock stays.
+        # Lines 44 to 46: on a quorum of prevotes for nil, precommit nil. An existing lock is retained.
         if prevotes.proven(None) >= self.book.quorum:
             self._vote(PRECOMMIT, None)
             return True
@@ -353,17 +379,18 @@ class HeightVoting:
         self._vote(PRECOMMIT, body.proposal.block_hash)
         return True
 
-    # Parts of the rules
+    # Helpers of the rules
 
     def _join_higher_term(self) -> bool:
+        """Move to a higher term in which another member has voted. Return whether this validator has moved."""
         term = self.following.next_term(self.round.term)
         if term is not None:
             self._start_round(Round(term, 0))
         return term is not None
 
     def _start_round(self, round_: Round) -> None:
-        # Lines 11 to 13. The step follows from the own votes, since this validator may have voted here before a
-        # restart.
+        # Lines 11 to 13. The step is derived from the own votes, because this validator may already have voted in this
+        # round before a restart.
         self.round = round_
         self.step = self.own.step(round_)
         self._build_requested, self._built = False, None
@@ -373,6 +400,10 @@ class HeightVoting:
         self.own.prune(round_)
 
     def _vote(self, phase: int, block_hash: str | None) -> None:
+        """Enter the given phase of the current round, and vote for a block (None for nil) unless already voted.
+
+        If a peer has reported a lost own vote for this round and phase, that vote is repeated instead.
+        """
         if not self.may_sign:
             return
         self.step = VotingStep.PREVOTE if phase == PREVOTE else VotingStep.PRECOMMIT
@@ -384,10 +415,10 @@ class HeightVoting:
             self._effects.append(BroadcastVote(earlier.vote))
             return
         if self.forgotten.covers(self.round, phase):
-            # The others may need a vote here to leave the round. It must be nil: a block could contradict the lock
-            # that this validator had, or did not have, when it signed its later messages.
+            # The other validators may need this vote to leave the round. It must be nil, because a vote for a block
+            # could contradict the lock that this validator had, or did not have, when it signed its later messages.
             block_hash = None
-        # One vote for each round and phase: recorded before it is signed, so no later rule can cast another one.
+        # The vote is recorded before it is signed, so that no later rule can cast a second one in this round and phase.
         self.own.votes[self.round, phase] = block_hash
         vote = draft_vote(
             self.directory,
@@ -401,6 +432,7 @@ class HeightVoting:
         self._effects.append(PersistVote(vote, lock))
 
     def _validity(self, body: ProposalBody) -> bool | None:
+        """Return whether the proposed block is valid. If that is not known yet, request validation and return None."""
         block_hash = body.proposal.block_hash
         verdict = self.verdicts.get(block_hash)
         if verdict is None and block_hash not in self._validating:
@@ -409,18 +441,18 @@ class HeightVoting:
         return verdict
 
     def _lock_allows(self, block_hash: str, since: Round | None) -> bool:
-        # Lines 23 and 29. A quorum of prevotes for another block, in the round of the lock or later, proves that the
-        # locked block was not decided, so a vote against the lock is safe.
+        # Lines 23 and 29. A polka for another block, in the round of the lock or later, proves that the locked block
+        # was not decided, so it is safe to vote against the lock.
         if self.locked is None or self.locked.block_hash == block_hash:
             return True
         return since is not None and self.locked.round <= since
 
     def _forgotten_lock_allows(self, block_hash: str, since: Round | None) -> bool:
-        """Return whether a forgotten precommit lets this validator prevote the block.
+        """Return whether the lock implied by a lost precommit allows this validator to prevote the block.
 
-        The precommit implies a lock, but the prevotes that prove it to the others are lost. If nobody else has them,
-        the lock would stop the world. So it ends when f + 1 other validators prevote another block: they overlap every
-        quorum and are not locked, so the locked block was not decided.
+        The prevotes that would prove this lock to other validators were lost with the disk. If no other node has them,
+        the lock would halt the world. It is therefore released when other validators with f + 1 weight prevote a
+        different block: they overlap every quorum and are not locked, so the locked block was not decided.
         """
         precommit = self.forgotten.last_block_precommit()
         if precommit is None or precommit.block_hash == block_hash or self.round <= round_of(precommit):
@@ -448,7 +480,8 @@ class HeightVoting:
         self.verdicts[hash_] = True
         self.own.proposed[self.round] = None
         self._effects.append(PersistProposal(body))
-        # Lines 22 and 28, for the proposer: its prevote shares a write of the disk and a message with the proposal.
+        # Lines 22 and 28 for the proposer itself. It prevotes immediately, so that the vote shares a disk write and a
+        # network message with the proposal.
         if self._lock_allows(hash_, since) and self._forgotten_lock_allows(hash_, since):
             self._vote(PREVOTE, hash_)
 
@@ -462,6 +495,7 @@ class HeightVoting:
         self.proposals.accept(body)
 
     def _in_scope(self, message: Vote | Proposal) -> bool:
+        """Return whether a message belongs to this world and epoch, and to a term that is not fenced off."""
         if message.world_id != self.settings.world_id or message.directory_epoch != self.directory.epoch:
             return False
         if self.settings.leaseless:
@@ -469,7 +503,10 @@ class HeightVoting:
         return message.term >= self.first.term
 
     def _has_honest_prevote(self, body: ProposalBody) -> bool:
-        """True when f + 1 validators prevoted the proposal, so an honest one knew its proposer as the writer."""
+        """Return whether validators with f + 1 weight have prevoted the proposal in its round.
+
+        At least one of them is honest, and has therefore confirmed that the proposer was entitled to propose.
+        """
         prevotes = self.book.tally(round_of(body.proposal), PREVOTE)
         return prevotes.weight_of(body.proposal.block_hash) >= self.book.honest
 
@@ -478,13 +515,13 @@ class HeightVoting:
         return block_hash in held or self.book.is_backed(block_hash)
 
 
-# Own votes and proposals of one height. They keep a validator from equivocation.
+# This validator's own votes and proposals at one height. Tracking them prevents equivocation.
 
 OWN_VOTES_KEPT = 64
 
 
 class VotingStep(enum.IntEnum):
-    """The step of this validator in its round."""
+    """The step that a validator has reached within a Tendermint round."""
 
     PROPOSE = 1
     PREVOTE = 2
@@ -492,7 +529,7 @@ class VotingStep(enum.IntEnum):
 
 
 def check_owner(durable: DurableVotes, validator_id: str) -> None:
-    """Raises StateMismatch unless this validator signed all stored votes and proposals."""
+    """Raise StateMismatch unless the given validator signed all votes and proposals that were loaded from disk."""
     signers = {vote.validator_id for vote in durable.votes} | {item.proposal.proposer_id for item in durable.proposals}
     if strangers := sorted(signers - {validator_id}):
         raise StateMismatch(
@@ -504,20 +541,26 @@ def check_owner(durable: DurableVotes, validator_id: str) -> None:
 
 
 class OwnVotes:
-    """The own votes by round and phase, and the rounds of own proposals, from the request to store them on."""
+    """Tracks the rounds and phases in which this validator has voted or proposed, so that it never signs twice.
+
+    An entry is added as soon as the engine requests a message to be signed and stored, before it is durable.
+    """
 
     def __init__(self) -> None:
         self.votes: dict[tuple[Round, int], str | None] = {}
         self.proposed: dict[Round, None] = {}
 
     def note_vote(self, vote: Vote) -> None:
-        """Records a vote. The first one of a round and phase stays."""
+        """Record an own vote, unless its round and phase already have one."""
         self.votes.setdefault((round_of(vote), vote.phase), vote.block_hash)
 
     def note_heard(self, vote: Vote, current: Round) -> bool:
-        """Records an own vote that another node sent, if it is of this round or later; returns whether it is new."""
-        # A vote that this validator does not know was lost by its disk. It still binds: another vote in its place would
-        # be equivocation. The number is bounded, because the holder of a stolen key can sign any number of them.
+        """Record an own vote that a peer has sent, and return whether it was added.
+
+        The vote is ignored if it is already known, belongs to a round before ``current``, or exceeds the size limit.
+        """
+        # An unknown own vote has been lost by the disk. It is still binding, because a different vote in the same slot
+        # would be equivocation. The number is bounded, because a thief with the key can sign any number of votes.
         is_new = round_of(vote) >= current and (round_of(vote), vote.phase) not in self.votes
         if is_new and len(self.votes) < OWN_VOTES_KEPT:
             self.note_vote(vote)
@@ -525,52 +568,52 @@ class OwnVotes:
         return False
 
     def step(self, round_: Round) -> VotingStep:
-        """Returns the step that the own votes of the round imply."""
+        """Return the step that this validator has reached in a round, judging by its own votes in that round."""
         if (round_, PRECOMMIT) in self.votes:
             return VotingStep.PRECOMMIT
         return VotingStep.PREVOTE if (round_, PREVOTE) in self.votes else VotingStep.PROPOSE
 
     def prune(self, current: Round) -> None:
-        """Forgets earlier rounds."""
+        """Drop the votes and proposals of all rounds before ``current``."""
         self.proposed = {past: None for past in self.proposed if past >= current}
         self.votes = {place: value for place, value in self.votes.items() if place[0] >= current}
 
 
 class ForgottenVotes:
-    """The messages that this validator signed at one height before its disk lost them, as other nodes report them."""
+    """The messages that this validator signed at one height and its disk then lost, as reported by peers."""
 
     def __init__(self) -> None:
         self.votes: dict[tuple[Round, int], VoteReceived] = {}
         self._last = (Round(-1, 0), PROPOSING)
 
     def note_vote(self, event: VoteReceived) -> None:
-        """Record a vote. The first one of a round and phase stays."""
+        """Record a lost vote, unless its round and phase already have one."""
         place = (round_of(event.vote), event.vote.phase)
         self.votes.setdefault(place, event)
         self._last = max(self._last, place)
 
     def note_proposal(self, proposal: Proposal) -> None:
-        """Record the round of a proposal."""
+        """Record that this validator had reached the round of a lost proposal."""
         self._last = max(self._last, (round_of(proposal), PROPOSING))
 
     def covers(self, round_: Round, phase: int) -> bool:
-        """Return whether the validator had already reached this phase of the round."""
+        """Return whether this validator had already reached this phase of the round before it lost its votes."""
         return (round_, phase) <= self._last
 
     def last_block_precommit(self) -> Vote | None:
-        """Return the latest precommit for a block, on which the validator was locked."""
+        """Return the latest lost precommit for a block (not nil), or None. The validator was locked on that block."""
         votes = [event.vote for event in self.votes.values()]
         precommits = [vote for vote in votes if vote.phase == PRECOMMIT and vote.block_hash is not None]
         return max(precommits, key=round_of, default=None)
 
 
-# Unsigned votes and proposals. The caller signs them.
+# Construction of unsigned votes and proposals. The engine's caller signs them.
 
 
 def draft_vote(
     directory: Directory, *, validator_id: str, height: int, round_: Round, phase: int, block_hash: str | None
 ) -> Vote:
-    """Returns the unsigned vote."""
+    """Build a vote with an empty key id and signature. ``block_hash`` is None for a nil vote."""
     return Vote(
         world_id=directory.world_id,
         height=height,
@@ -594,7 +637,10 @@ def draft_proposal(
     since: Round | None,
     proposer_id: str,
 ) -> ProposalBody:
-    """Returns the body of an unsigned proposal; ``since`` is the earlier round in which a quorum prevoted the block."""
+    """Build a proposal of a block, with an empty key id and signature.
+
+    ``polka_round`` is the earlier round in which a quorum prevoted the block, or None for a new block.
+    """
     block, batch = made
     proposal = Proposal(
         world_id=directory.world_id,
@@ -612,35 +658,35 @@ def draft_proposal(
     return ProposalBody(proposal=proposal, block=block, batch=batch)
 
 
-# Term catch-up: a validator joins the higher term of other members when no quorum forms in its own.
+# Term catch-up: if no quorum forms in its own term, a validator joins a higher term in which other members have voted.
 #
-# Rounds never go back, so a validator that voted in a higher term stays there, even if the lease record was lost or
-# edited since. Without catch-up its vote would be missing until the lease reaches that term.
+# Rounds never decrease, so a validator that has voted in a higher term stays there, even if the lease record has since
+# been lost or edited. Without catch-up, its vote would be missing until the lease reaches that term.
 
 TERM_STEP = 1024
-"""Limit of catch-up: terms above the highest one that another honest validator has reached, or the height's first one.
+"""The most terms by which catch-up may exceed the highest term of an honest peer, or the height's initial term.
 
-Without it, a faulty validator could lead a partitioned one to terms that the others never reach, and exhaust the range
-of terms, which has 31 bits in a Kubernetes Lease.
+Without this limit, a faulty validator could lure a partitioned one to terms that the others never reach, and exhaust
+the range of terms, which has 31 bits in a Kubernetes Lease.
 """
 
 
 class TermCatchUp:
-    """The choice of a higher term at one height.
+    """Chooses the higher term that a validator joins when no quorum forms in its own term.
 
-    It takes the members in higher terms in turn, so a faulty one determines only some of the choices.
+    It cycles through the members that have voted in higher terms, so a faulty member controls only some of the choices.
     """
 
     def __init__(self, book: VoteBook, begun_in: int):
-        """``begun_in`` is the term in which the height began at this node."""
+        """Create the state for one height. ``initial_term`` is the term in which this node started that height."""
         self._book = book
         self._begun_in = begun_in
         self._times = 0
         self.left: int | None = None
-        """The latest term that this validator left in order to catch up."""
+        """The latest term that this validator has left in order to catch up, or None."""
 
     def next_term(self, term: int) -> int | None:
-        """Returns the higher term to join, None when no member is known to be in one."""
+        """Return the term to join after ``term``, or None if no member is known to be in a reachable higher term."""
         beyond = self._book.terms_beyond(term)
         if not beyond:
             return None
@@ -655,13 +701,19 @@ class TermCatchUp:
 
 # Rebroadcast while a height is undecided, because gossip may lose any message.
 #
-# Termination in the paper needs gossip communication: every message that one honest validator has received reaches all
-# honest ones. Own votes of the round are not enough for that. Validators that are behind also need the precommits that
-# ended the previous round, and the valid value with its prevotes, which unlocks them (line 28).
+# The paper's termination proof assumes that every message that one honest validator receives eventually reaches all
+# honest validators. Resending the own votes of the current round is not enough for that. Validators that are behind
+# also need the precommits that ended the previous round, and the valid value with its polka, which unlocks them (line
+# 28).
 
 
 def what_to_repeat(voting: HeightVoting, tick: int) -> list[Effect]:
-    """Returns the messages to send again: at tick 0 the own ones, at later ticks also those of other validators."""
+    """Return the effects that resend the proposals and votes of an undecided height.
+
+    They cover the current round, the last finished round, and the valid value with its polka. Of those two rounds, the
+    first rebroadcast resends only this validator's own messages. Later ones also relay the messages of other
+    validators.
+    """
     left = voting.book.last_exit(voting.round)
     rounds = [voting.round] if left is None else [left, voting.round]
     votes: list[Vote] = []

@@ -1,11 +1,12 @@
-"""Vote recovery: decides when a validator that has just started may sign again.
+"""Vote recovery: decide when a validator that has just started may sign again.
 
-A validator cannot tell an ordinary restart from a restored backup by looking at its own disk. It therefore asks the
-other nodes for its own votes at every start, and signs nothing until it has enough answers:
+A validator cannot tell an ordinary restart from a restored backup by looking at its own disk. If the disk has lost
+votes, signing again could be equivocation. The validator therefore asks the other nodes for its own votes at every
+start, and signs nothing until it has enough reports:
 
-- If its vote record looks complete, and no answer contains a newer vote, the answers of a quorum are enough.
-- If the record is missing or outdated, it needs the answers of all members, because a single one may hold a vote that
-  it has forgotten. Without them, it abstains until the world is past the heights at which it can have signed.
+- If its vote record looks complete, and no report contains a newer vote, the reports of a quorum are enough.
+- If the record is missing or outdated, it needs the reports of all members, because a single member may hold a vote
+  that it has forgotten. Without them, it abstains until the world is past the heights at which it can have signed.
 
 "A validator without its votes" in docs/protocol/consensus.md states the guarantee and its assumptions.
 """
@@ -20,26 +21,26 @@ from agentworld_core.membership.directory import f_plus_1_weight, find_member, q
 from agentworld_core.messages import Directory, Member, Proposal, Vote
 
 VOTE_RECORD_LOST = "its vote record is missing or outdated"
-"""The start of a node's ``sync.reason`` while it waits for absent members, by which the operator recognizes it."""
+"""The prefix of a node's ``sync.reason`` while recovery waits for unreachable members. The operator matches on it."""
 
 MAX_FORGOTTEN = 1024
-"""Limit of the forgotten messages in memory. Only the holder of a stolen key could sign this many."""
+"""The most lost messages that are held in memory. Only a thief with the validator's key could sign this many."""
 
 
 class RecoveryState(enum.Enum):
-    """The progress of a validator's vote recovery at one height."""
+    """Whether a restarted validator, whose disk may have lost votes, may sign at the current height."""
 
     WAITING = "waiting"
-    """Answers are missing, so the validator must not sign."""
+    """Reports from peers are missing, so the validator must not sign."""
     STANDBY = "standby"
-    """It has signed at this height before, or may have. It abstains unless the others cannot decide without it."""
+    """The validator may have signed at this height before. It abstains unless the others cannot decide without it."""
     REPLAYING = "replaying"
-    """The others need it at such a height. It repeats its reported votes, and signs nothing that contradicts them."""
+    """The others need the validator at such a height. It repeats its reported votes and never contradicts them."""
     DONE = "done"
 
 
 class VoteRecovery:
-    """The reports that a validator has received since its start, and the conclusions from them."""
+    """Collects the peers' reports of a validator's own votes after a start, and decides whether it may sign."""
 
     def __init__(self, own_id: str, record: VoteRecord, durable: DurableVotes):
         self._own_id = own_id
@@ -47,7 +48,7 @@ class VoteRecovery:
         stored: list[Vote | Proposal] = [*durable.votes, *(body.proposal for body in durable.proposals)]
         # ``durable`` omits the committed heights. If the record ends at one of these, it covers that height entirely.
         last_stored = max(map(place_of, stored), default=_before(record.last_height + 1))
-        # A validator signs in the order of places, so the record is missing exactly the messages after this one.
+        # A validator signs in slot order, so the record is missing exactly the messages after this slot.
         self._last_place = max(last_stored, _before(record.recovered_at))
         # The exception is a height whose replay was interrupted: it has repeated reported votes without storing them.
         self._replayed_height = None if record.is_complete else last_stored[0]
@@ -55,27 +56,29 @@ class VoteRecovery:
         self._reports: dict[str, VoteReportReceived] = {}
         self._forgotten: dict[Place, VoteReceived | Proposal] = {}
         self.is_complete = record.is_complete
-        """True while the record on disk is believed to hold every vote that could still be contradicted."""
+        """True while the record on disk is assumed to hold every vote that could still be contradicted."""
+        # The engine sets these flags: the peers have had time to report; an administrator has waived the missing
+        # reports; the other validators have not decided the height within the standby timeout.
         self.peers_asked = False
         self.is_waived = False
         self.is_needed = False
         self.state = RecoveryState.WAITING
         self.missing: tuple[str, ...] = ()
-        """The members without a usable answer at the current height."""
+        """The ids of the members that have not sent a usable report for the current height."""
 
     def has_voted_before(self, height: int) -> bool:
-        """Return whether the record holds a message of a lower height."""
+        """Return whether this validator's vote record holds a message from below the given height."""
         return 0 < self._first_height < height
 
     def note_stored(self, signed: Vote | Proposal) -> None:
-        """Record a message that this process has signed and stored, so that it never counts as forgotten."""
+        """Record a message that this process has signed and stored, so that it is never mistaken for a lost one."""
         self._first_height = self._first_height or signed.height
         self._last_place = max(self._last_place, place_of(signed))
         if signed.height == self._replayed_height:
             self._stored_places.add(place_of(signed))
 
     def note_report(self, event: VoteReportReceived) -> None:
-        """Record a peer's verified answer."""
+        """Record a peer's verified report of this validator's votes and proposals."""
         self._reports[event.peer_id] = event
         for vote in event.report.votes:
             self.note_heard(VoteReceived(vote, vote.key_id in event.revoked_key_ids))
@@ -83,7 +86,10 @@ class VoteRecovery:
             self.note_heard(proposal)
 
     def note_heard(self, heard: VoteReceived | Proposal) -> bool:
-        """Record an own message that another node has sent. Return whether the record is missing it."""
+        """Record an own vote or proposal that a peer has sent, and return whether it is missing from the disk.
+
+        A missing message marks the vote record as incomplete.
+        """
         place = place_of(heard.vote if isinstance(heard, VoteReceived) else heard)
         is_gap = place[0] == self._replayed_height and place not in self._stored_places
         if place <= self._last_place and not is_gap:
@@ -94,13 +100,15 @@ class VoteRecovery:
         return True
 
     def forgotten_at(self, height: int) -> list[VoteReceived | Proposal]:
-        """Return the validator's messages of a height that are missing from its record."""
+        """Return this validator's votes and proposals at a height that peers have reported but its disk does not
+        have.
+        """
         return [heard for place, heard in self._forgotten.items() if place[0] == height]
 
     def update(self, height: int, directory: Directory) -> None:
-        """Compute ``state`` and ``missing`` for the height that is being decided."""
-        # A member without a peer id cannot be asked. A report from a greater height says nothing about this one: its
-        # sender may have dropped these votes, or may lie about its height. Either way it counts as no answer.
+        """Recompute ``state`` (whether the validator may sign) and ``missing`` for the height being decided."""
+        # A member without a peer id cannot be asked. A report from a greater height proves nothing about this height:
+        # its sender may have dropped these votes, or may lie about its height. Such a report is treated as missing.
         others = [member for member in directory.members if member.member_id != self._own_id and member.peer_id]
         answered = [member for member in others if self._has_answered(member, height)]
         self.missing = tuple(member.member_id for member in others if member not in answered)
@@ -124,7 +132,7 @@ class VoteRecovery:
     def _may_skip_missing(
         self, height: int, directory: Directory, answered: list[Member], others: list[Member]
     ) -> bool:
-        """Return whether a validator without a complete record can do without the members that have not answered."""
+        """Return whether a validator with an incomplete vote record may proceed without the missing reports."""
         if self.is_waived or find_member(directory, self._own_id) is None:
             return True
         reports = [self._reports[member.peer_id].report for member in answered]
@@ -132,13 +140,16 @@ class VoteRecovery:
             # A quorum has no earlier votes: the world is new, or all of it has been restored.
             return True
         # To sign at a height, the validator needed a quorum's precommits for the height below. That is impossible if
-        # members that overlap every quorum had not even reached the height below when they answered.
+        # members that overlap every quorum had not even reached the height below when they reported.
         behind = [member for member in answered if self._has_answered(member, height - 2)]
         overlaps = sum(member.weight for member in behind) >= f_plus_1_weight(directory)
         return overlaps and _is_quorum_with(behind, others, directory)
 
     def _last_doubtful_height(self) -> int:
-        """Return the greatest height at which the validator has forgotten a message, or a peer cannot tell."""
+        """Return the greatest height at which this validator may have lost a message, or 0.
+
+        This covers the lost messages that peers have reported, and the heights for which older peers cannot report.
+        """
         heights = [place[0] for place in self._forgotten]
         heights += [answer.report.height + 1 for answer in self._unsupported_answers()]
         return max(heights, default=0)
@@ -148,7 +159,7 @@ class VoteRecovery:
         return [answer for answer in self._reports.values() if not answer.is_supported and answer.report.height > 1]
 
     def _is_in_every_quorum(self, directory: Directory) -> bool:
-        """Return whether standing by is pointless, because the others can never decide alone."""
+        """Return whether the other validators can never form a quorum alone, which makes abstaining pointless."""
         if self._unsupported_answers():
             return False  # an older node reveals this validator's votes only when it rebroadcasts them
         own = find_member(directory, self._own_id)
@@ -156,11 +167,11 @@ class VoteRecovery:
 
 
 def _before(height: int) -> Place:
-    """Return a place that sorts after all messages of lower heights, and before those of this height."""
+    """Return a slot that sorts after all messages of lower heights and before all messages of this height."""
     return (height, -1, 0, 0)
 
 
 def _is_quorum_with(chosen: list[Member], others: list[Member], directory: Directory) -> bool:
-    """Return whether the directory still has a quorum without those of the other members that are not chosen."""
+    """Return whether the directory still has a quorum after removing all of ``others`` that are not in ``chosen``."""
     excluded_weight = sum(member.weight for member in others if member not in chosen)
     return total_weight(directory) - excluded_weight >= quorum_weight(directory)

@@ -1,7 +1,8 @@
-"""Proposer of each round, and timeouts.
+"""Proposer selection for each round, and the bookkeeping of timers and timeout backoff.
 
-The writer, which holds the lease, proposes in the first attempts of a term, the members round-robin in the later ones.
-Without the rotation, a writer that gets no block decided would stop the world for as long as it renews the lease.
+The sequencer, which holds the lease, proposes in the first attempts of a term. In later attempts the members propose
+round-robin. Without this rotation, a sequencer that gets no block decided would halt the world for as long as it renews
+its lease.
 """
 
 from __future__ import annotations
@@ -14,22 +15,25 @@ from agentworld_core.membership.directory import quorum_weight, total_weight
 from agentworld_core.messages import Directory, Round
 
 WRITER_ATTEMPTS = 3
-"""Number of attempts of a term in which the writer proposes. In later ones the members propose round-robin."""
+"""The number of attempts per term in which the sequencer proposes. After that, the members propose round-robin."""
 _TERMS_KEPT = 8
 
 
 class Proposers:
-    """The proposer of each round, from the writers of the latest terms and the order of the members."""
+    """Determines the proposer of each round, from the observed lease holders and the order of the members."""
 
     def __init__(self, *, leaseless: bool):
         self.leaseless = leaseless
         self._owners: dict[int, str] = {}
         self.term = 0
-        """The highest term seen so far; 0 before any."""
+        """The highest lease term seen so far, or 0."""
         self._live_writer: str | None = None
 
     def observe(self, term: int, writer: str | None) -> None:
-        """Records the writer of a term. A term below the highest one does not change the live lease."""
+        """Record the holder of the lease in a term, or None if the lease is released or has expired.
+
+        An observation of an older term does not change the current sequencer.
+        """
         if self.leaseless:
             return
         if writer is not None:
@@ -41,61 +45,69 @@ class Proposers:
             self._live_writer = writer
 
     def proposer_of(self, round_: Round, *, height: int, directory: Directory) -> str | None:
-        """Returns the proposer whose proposals are valid in the round, None while this node does not know it."""
-        # proposer(h, round) of Tendermint. In rounds of the rotation, every node computes the same one.
+        """Return the id of the validator whose proposals are valid in a round, or None if this node does not know
+        it.
+        """
+        # This is Tendermint's proposer(h, round). In round-robin rounds, every node computes the same result.
         if self.rotates(round_):
             members = directory.members
             return members[(height + round_.attempt) % len(members)].member_id
         return self._owners.get(round_.term)
 
     def live(self, round_: Round, *, height: int, directory: Directory) -> str | None:
-        """Returns the proposer that may propose now: None once its lease is released, expired or succeeded."""
+        """Return the id of the validator that may propose in a round right now, or None.
+
+        Unlike ``proposer_of``, this excludes a sequencer whose lease is released, expired or superseded.
+        """
         if self.rotates(round_):
             return self.proposer_of(round_, height=height, directory=directory)
         return self._live_writer if round_.term == self.term else None
 
     def rotates(self, round_: Round) -> bool:
-        """True when the members propose round-robin in this round, not the writer."""
+        """Return whether the proposer of a round is chosen round-robin instead of being the sequencer."""
         return self.leaseless or round_.attempt >= WRITER_ATTEMPTS
 
     def first_round(self, parent: Round) -> Round:
-        """Returns the lowest round of a height, given the round in which its parent block was made.
+        """Return the lowest round of a height, given the round in which its parent block was built.
 
-        Lower terms are fenced off. If the parent came from the rotation, the writer of the term has failed, and
-        the next heights begin with the rotation.
+        Terms below the parent's are fenced off. If the parent was proposed round-robin, the sequencer of that term has
+        failed, so the following heights skip its attempts.
         """
         if self.leaseless:
             return Round(0, 0)
         return Round(parent.term, WRITER_ATTEMPTS if self.rotates(parent) else 0)
 
     def holds(self, validator_id: str, term: int) -> bool:
-        """True when the validator holds the lease of this term now, as far as this node knows."""
+        """Return whether the validator currently holds the lease in this term, as far as this node knows."""
         return not self.leaseless and (self.term, self._live_writer) == (term, validator_id)
 
 
 def rotation_for_f_plus_1(directory: Directory) -> int:
-    """Returns how many members in turn include an honest one: as many as may be faulty, and one more."""
-    # The lightest members count first, since the faulty weight then covers the most members.
+    """Return how many consecutive round-robin proposers must include an honest one.
+
+    That is the greatest number of members that can be faulty, plus one.
+    """
+    # In the worst case the lightest members are faulty, because the tolerated weight then covers the most members.
     spare = total_weight(directory) - quorum_weight(directory)
     weights = itertools.accumulate(sorted(member.weight for member in directory.members))
     return sum(1 for weight in weights if weight <= spare) + 1
 
 
-# Timeouts: the running timers, and the backoff.
+# Timers and timeout backoff
 
 
 class Timers:
-    """The names of the running timers."""
+    """Tracks which consensus timers are running, and produces the effects that start and cancel them."""
 
     def __init__(self) -> None:
         self._running: dict[str, None] = {}
         self.timeouts = 0
-        """How many have fired."""
+        """The number of timers that have fired."""
 
     def want(self, wanted: Mapping[str, int]) -> list[SetTimer | CancelTimer]:
-        """Returns the effects after which exactly these timers run (name to delay in milliseconds).
+        """Return the effects that leave exactly the ``wanted`` timers running (name to delay in milliseconds).
 
-        A timer that already runs keeps its delay.
+        A timer that is already running is not restarted.
         """
         effects: list[SetTimer | CancelTimer] = []
         for name in [name for name in self._running if name not in wanted]:
@@ -108,7 +120,7 @@ class Timers:
         return effects
 
     def fired(self, name: str) -> bool:
-        """Removes the timer; returns whether it was running."""
+        """Record that a timer has fired. Return False if it was not running, in which case the event is stale."""
         if name not in self._running:
             return False
         del self._running[name]
@@ -117,25 +129,28 @@ class Timers:
 
 
 class TimeoutBackoff:
-    """The number of attempts at a height, with which its timeouts grow. It includes those of earlier terms.
+    """Counts the attempts at a height across all lease terms. The consensus timeouts grow with this count.
 
-    In Tendermint, timeouts grow with the round until they exceed the delay of the network. Here a new term starts at
-    attempt 0. If the backoff started again too, frequent changes of the lease would keep timeouts too short for ever.
+    In Tendermint, timeouts grow with the round until they exceed the network delay. Here each new term restarts at
+    attempt 0. If the backoff restarted too, frequent lease changes would keep the timeouts too short forever.
     """
 
     def __init__(self, first: Round) -> None:
-        """``first`` is the lowest round of the height."""
+        """Start counting at ``first``, the lowest round of the height."""
         self._first = first
         self._earlier = 0
         self._round = first
         self._busy = False
 
     def note(self, round_: Round, *, busy: bool) -> None:
-        """Records the round after every step. A past term counts if the height was in progress when it ended."""
+        """Record the current round, and whether the height is in progress (``busy``). Call this after every event.
+
+        The attempts of a past term are counted only if the height was in progress when that term ended.
+        """
         if round_.term != self._round.term and self._busy:
             self._earlier = self.tries(self._round) + 1
         self._round, self._busy = round_, busy
 
     def tries(self, round_: Round) -> int:
-        """Returns the number of attempts at the height before this round."""
+        """Return the number of attempts at this height that preceded the given round."""
         return self._earlier + round_.attempt - (self._first.attempt if round_.term == self._first.term else 0)

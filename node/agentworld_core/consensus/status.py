@@ -1,6 +1,6 @@
-"""Consensus status: round, step, votes, and the reason why the next block is or is not decided.
+"""Consensus status reports: the current round, step and votes, and why the next block is or is not decided.
 
-It is a copy of the engine's state, so its users cannot affect a decision.
+The reports are built from a copy of the engine's state, so their consumers cannot affect a decision.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class Ballot:
-    """The votes of one validator in this node's round; ``heard`` is True after any vote of it at this height."""
+    """One validator's votes in this node's current round.
+
+    ``heard`` is True if this node has received any vote from the validator at this height, in whichever round.
+    """
 
     validator_id: str
     weight: int
@@ -29,34 +32,39 @@ class Ballot:
     heard: bool = False
 
     def vote(self, phase: int) -> Vote | None:
-        """Returns the first vote seen of a phase."""
+        """Return the validator's first received vote in a phase (PREVOTE or PRECOMMIT), or None."""
         return self.prevote if phase == PREVOTE else self.precommit
 
 
 @dataclass(frozen=True, kw_only=True)
 class HeightView:
-    """One height as one node sees it; block hashes are content ids, weights are of the directory in force.
+    """A read-only copy of one node's voting state at the current height.
 
-    ``in_turn`` is True when the members propose round-robin in this round, because the world has no lease or the
-    attempts of the writer failed. ``step`` is propose, prevote or precommit, and empty at a node that does not
-    vote. ``proposer`` is the proposer of the round, and ``may_propose`` the one that may still propose in it; the
-    latter is None once the lease is released or has expired. ``found_right`` says whether this node found the proposal
-    valid, None before it has executed the block.
+    Blocks are identified by their hashes. Weights come from the membership directory that is active at the height.
     """
 
     height: int
     epoch: int
     round: Round
     own_id: str | None
+    # "propose", "prevote" or "precommit"; empty on a node that does not vote.
     step: str
+    # Whether the height needs a decision, because work is pending or voting has started.
     active: bool
+    # Whether the block interval has passed, so that a block may be proposed.
     open: bool
     decided: bool
+    # The hash of a block that a quorum has precommitted, but that this node does not have yet.
     unknown_decided: str | None
+    # Whether the members propose round-robin, because the world has no lease or the sequencer's attempts have failed.
     in_turn: bool
+    # The proposer of the round, if known.
     proposer: str | None
+    # The validator that may still propose in the round. None once the lease is released or has expired.
     may_propose: str | None
+    # The hash of the block that is proposed in the round.
     proposal: str | None
+    # Whether this node found the proposed block valid. None until it has executed the block.
     found_right: bool | None
     ballots: tuple[Ballot, ...]
     quorum: int
@@ -65,20 +73,20 @@ class HeightView:
     valid: LockedValue | None
 
     def weight(self, phase: int) -> int:
-        """Returns the weight of the validators whose vote of a phase is known."""
+        """Return the total weight of the validators whose vote in this phase has been received."""
         return sum(ballot.weight for ballot in self.ballots if ballot.vote(phase) is not None)
 
     def missing(self, phase: int) -> list[str]:
-        """Returns the validators whose vote of a phase is not known, in the order of the directory."""
+        """Return the ids of the validators whose vote in this phase has not been received, in directory order."""
         return [ballot.validator_id for ballot in self.ballots if ballot.vote(phase) is None]
 
     def is_uniform(self) -> bool:
-        """True when every validator has the weight 1, so that weights can be given as numbers of validators."""
+        """Return whether every validator has weight 1, so that messages can count validators instead of weight."""
         return all(ballot.weight == 1 for ballot in self.ballots)
 
 
 def view_of(voting: HeightVoting) -> HeightView:
-    """Returns a copy of the state of a height."""
+    """Return a read-only copy of the voting state of a height, for status reports."""
     height, directory = voting.height, voting.directory
     proposal = voting.proposals.accepted(voting.round)
     block_hash = None if proposal is None else proposal.proposal.block_hash
@@ -106,13 +114,13 @@ def view_of(voting: HeightVoting) -> HeightView:
 
 
 def _is_active(voting: HeightVoting) -> bool:
-    """True when the height needs a decision, also at a node that does not vote."""
+    """Return whether the height needs a decision. Unlike ``in_progress``, this also works on non-validators."""
     begun = voting.proposals.seen or voting.book.others_weight() >= voting.book.honest
     return not voting.decided and (voting.in_progress or voting.work_pending or begun)
 
 
 def _unknown_decided(voting: HeightVoting) -> str | None:
-    """Returns the hash of the decided block if this node lacks the block."""
+    """Return the hash of a block that a quorum has precommitted but this node does not have, or None."""
     if voting.decided:
         return None
     return next((found for _, found in voting.book.agreed(PRECOMMIT) if voting.proposals.block(found) is None), None)
@@ -132,14 +140,14 @@ def _ballots(voting: HeightVoting) -> tuple[Ballot, ...]:
     )
 
 
-# Verdict on progress: a state for programs and a message for people.
+# Progress diagnosis: a machine-readable state and a human-readable message.
 #
-# A message never contains a time or a round, so it stays the same while its cause does, and callers can compare it with
-# the last one. Lasting causes are checked before passing ones. A world that fails every attempt for one reason
-# therefore shows that reason, not its current step.
+# A message never contains a time or a round, so it stays the same as long as its cause does, and callers can compare it
+# with the previous one. Persistent causes are checked before transient ones. A world that fails every attempt for one
+# reason therefore reports that reason instead of its current step.
 
 STALLED_MS = 10_000
-"""A world is stalled when it has had work for this long and committed nothing."""
+"""A world is stalled if it has had pending work for this long without committing a block."""
 
 IDLE, MOVING = "Idle", "Moving"
 STARTING, NODE_FAILED, STORAGE_FULL, CATCHING_UP = "Starting", "NodeFailed", "StorageFull", "CatchingUp"
@@ -155,10 +163,10 @@ RECOVERING_VOTES = "RecoveringVotes"
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseObservation:
-    """The writer lease as one node observes it.
+    """The state of the sequencer lease as one node observes it.
 
-    ``holder`` is the writer. ``expires_in_ms`` is None while there is none. ``unchanged_ms`` is the time since the last
-    change of the writer or the term. ``answers`` is True while the lease store answers.
+    ``holder`` is the sequencer. ``expires_in_ms`` is None while there is no holder. ``unchanged_ms`` is the time since
+    the holder or the term last changed. ``answers`` is True while the lease store is reachable.
     """
 
     holder: str | None
@@ -170,7 +178,7 @@ class LeaseObservation:
 
 @dataclass(frozen=True, kw_only=True)
 class WriteProblem:
-    """The reason why a node cannot write for now; ``state`` is STORAGE_FULL or STORAGE_LOCKED."""
+    """The reason why a node temporarily cannot write to its disk. ``state`` is STORAGE_FULL or STORAGE_LOCKED."""
 
     state: str
     cause: str
@@ -182,34 +190,40 @@ class WriteProblem:
 
 @dataclass(frozen=True, kw_only=True)
 class ConsensusSnapshot:
-    """The state of a node that explains the progress of its world; times are milliseconds of its monotonic clock.
+    """The facts about a node from which ``verdict`` diagnoses why its world is or is not committing blocks.
 
-    ``connected`` are the members that the node is connected to, itself included. ``lease`` is None in a world without
-    lease (``leaseless``), and at a node that does not read it. ``revocations_synced`` is False while the node
-    may have missed a revocation. ``waited_ms`` is the time since the last commit with work pending, 0 without work.
-    ``ahead`` is the proposer of a block that is in the future by this node's clock.
+    Times are milliseconds of the node's monotonic clock.
     """
 
     view: HeightView | None
+    # The ids of the members that the node is connected to, including itself.
     connected: tuple[str, ...] = ()
+    # None in a world without a lease (``leaseless``), and on a node that does not read the lease.
     lease: LeaseObservation | None = None
     leaseless: bool = False
+    # False while the node may have missed a key revocation.
     revocations_synced: bool = True
+    # How long work has been pending since the last commit; 0 without pending work.
     waited_ms: int = 0
+    # The fatal error that has stopped the node.
     failure: str | None = None
     write_problem: WriteProblem | None = None
+    # The reason why the node is not at the head of the chain.
     behind: str | None = None
+    # The reason why the node does not vote until it has recovered its vote record.
     abstention: str | None = None
-    """The reason why the node does not vote until it has recovered its vote record."""
+    # The proposer of a block whose timestamp is in the future according to this node's clock.
     ahead: str | None = None
     paused: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
 class ProgressVerdict:
-    """The reason for progress or for its absence; ``state`` is a constant of this module.
+    """The diagnosis of why a world is or is not committing blocks.
 
-    ``stalled`` is True when work is pending and no commit follows.
+    ``state`` is one of this module's constants, such as IDLE or NO_QUORUM, and ``message`` explains it to the user.
+    ``stalled`` is True if pending work has not been committed for ``STALLED_MS``, or if the node has failed or cannot
+    write.
     """
 
     state: str
@@ -221,7 +235,7 @@ class ProgressVerdict:
 
 
 def verdict(snapshot: ConsensusSnapshot) -> ProgressVerdict:
-    """Returns why the world makes progress or does not, as far as this node knows."""
+    """Diagnose why the world is or is not committing blocks, from the point of view of one node."""
     state, message = _reason(snapshot)
     always = (NODE_FAILED, STORAGE_FULL, STORAGE_LOCKED)
     stalled = state in always or (state != IDLE and snapshot.waited_ms >= STALLED_MS)
@@ -229,11 +243,12 @@ def verdict(snapshot: ConsensusSnapshot) -> ProgressVerdict:
 
 
 def world_verdict(reports: Iterable[tuple[int, str, ProgressVerdict]]) -> ProgressVerdict | None:
-    """Returns the verdict on a world from those of its nodes, each with height and name; None without any.
+    """Combine the nodes' progress diagnoses into one for the whole world. Return None if there are none.
 
-    Only nodes with the highest head count, since a node that is behind does not stop the world. The world is stalled
-    when more than half of them are. The result is the most frequent of their states, with the message of the first node
-    by name, so it does not depend on the order of the reports.
+    Each report is (head height, node name, diagnosis). Only the nodes with the highest head are considered, because a
+    node that is behind does not halt the world. The world is stalled if more than half of those nodes are. The result
+    then has their most frequent state, with the message of the first such node by name, so it does not depend on the
+    order of the reports.
     """
     given = sorted(reports, key=lambda report: report[1])
     top = max((height for height, _, _ in given), default=0)
@@ -251,6 +266,7 @@ def world_verdict(reports: Iterable[tuple[int, str, ProgressVerdict]]) -> Progre
 
 
 def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
+    """Return the state and the message of the most important cause. Each ``_diagnose_*`` step may return None."""
     view = snapshot.view
     if snapshot.failure is not None:
         return NODE_FAILED, f"this node cannot go on until it is started again: {snapshot.failure}"
@@ -309,6 +325,7 @@ def _clocks(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
 
 
 def _writer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
+    """Explain why the current round has no proposal yet. Return None if it has one."""
     if view.proposal is not None:
         return None
     lease = snapshot.lease
@@ -353,6 +370,7 @@ def _lease(lease: LeaseObservation, view: HeightView) -> tuple[str, str] | None:
 
 
 def _round(view: HeightView) -> tuple[str, str]:
+    """Explain which step the voting on the current proposal is waiting for."""
     prevotes, precommits = (_agreed(view, phase) for phase in (PREVOTE, PRECOMMIT))
     if view.found_right is False:
         return BLOCK_REFUSED, f"this node found the block of {view.proposer or 'the writer'} wrong and votes for none"
@@ -370,7 +388,7 @@ def _round(view: HeightView) -> tuple[str, str]:
 
 
 def _agreed(view: HeightView, phase: int) -> int:
-    """Returns the weight of the votes for the proposal in a phase, at most the quorum."""
+    """Return the weight of the votes for the current proposal in a phase, capped at the quorum."""
     votes = [(ballot.weight, ballot.vote(phase)) for ballot in view.ballots]
     weight = sum(weight for weight, vote in votes if vote is not None and vote.block_hash == view.proposal)
     return min(weight, view.quorum)

@@ -1,4 +1,7 @@
-"""Vote reports: the messages with which a starting validator asks other nodes for its own signed votes."""
+"""Vote reports: the messages with which a starting validator asks other nodes for its own signed votes.
+
+The validator uses them to find out whether its disk has lost votes (see ``recovery``).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ REPORT_BYTES = 256 * 1024
 
 @message(90, "get_votes")
 class GetVotes:
-    """Asks a node for the recent votes and proposals of one validator."""
+    """A request for the recent votes and proposals of one validator that the receiving node holds."""
 
     world_id: Id
     validator_id: Id  #: the validator that signed them
@@ -26,20 +29,20 @@ class GetVotes:
 
 @message(91, "vote_report")
 class VoteReport:
-    """The answer to GetVotes: the newest votes and proposals of the validator that a node holds."""
+    """The response to GetVotes: the validator's newest votes and proposals that the responding node holds."""
 
-    height: U64  #: the height that the answering node is deciding
-    has_voted_before: bool  #: true: the answering node has a record of its own votes at a lower height
+    height: U64  #: the height that the responding node is deciding
+    has_voted_before: bool  #: true: the responding node has a record of its own votes at a lower height
     votes: Annotated[tuple[Vote, ...], items_up_to(MAX_REPORTED_VOTES)]  #: also those of recently decided heights
     proposals: Annotated[tuple[Proposal, ...], items_up_to(MAX_REPORTED_PROPOSALS)]  #: of undecided heights
 
 
 def verify_report(report: VoteReport, validator_id: str, directory_at: Callable[[int], Directory]) -> None:
-    """Raise a typed error unless the validator signed every reported message with a key that is valid at its height.
+    """Verify that the validator signed every message of a vote report with a key that is valid at its height.
 
-    Without this check, any peer could keep a validator from voting by reporting votes that it never signed, or
-    that were signed later with a retired key. ``directory_at`` must raise a typed error for a height that is too far
-    ahead to have votes.
+    Raises an AgentWorldError otherwise. Without this check, any peer could keep a validator from voting by reporting
+    votes that it never signed, or that were signed later with a retired key. ``directory_at`` returns the membership
+    directory of a height, and must raise an AgentWorldError for a height that is too far ahead to have votes.
     """
     messages: tuple[Vote | Proposal, ...] = (*report.votes, *report.proposals)
     for signed in messages:

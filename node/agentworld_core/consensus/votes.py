@@ -1,4 +1,8 @@
-"""Votes and proposals of one height: counted by weight, in bounded memory."""
+"""Storage of the votes and proposals of one height, with weighted vote counting.
+
+A faulty validator can sign any number of messages, so every collection here is bounded per validator. A flood from one
+validator evicts only that validator's own messages.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ PAST_ROUNDS_KEPT = 8
 
 
 class VoteBook:
-    """All votes of one height under one directory."""
+    """All received votes of one height, tallied by round and phase with the weights of the membership directory."""
 
     def __init__(self, directory: Directory, *, own_id: str | None):
         self.quorum = quorum_weight(directory)
@@ -33,28 +37,34 @@ class VoteBook:
         self._keys = {(member.member_id, key.key_id) for member in directory.members for key in member.keys}
         self._own_id = own_id
         self._tallies: dict[tuple[Round, int], Tally] = {}
+        # The rounds in which each validator has voted.
         self._rounds: dict[str, dict[Round, None]] = {}
+        # The validators for which evidence of equivocation has already been returned.
         self._reported: set[str] = set()
+        # The result of ``latest_honest_round``. It is wrapped in a tuple, because None is a valid result.
         self._latest: tuple[Round | None] | None = None
+        # For each phase, the rounds in which a block has a quorum, with the hash of that block.
         self._agreed: dict[int, dict[Round, str]] = {PREVOTE: {}, PRECOMMIT: {}}
 
     def knows(self, vote: Vote) -> bool:
-        """True when this vote of the member is counted already."""
+        """Return whether this vote has already been counted."""
         return self.tally(round_of(vote), vote.phase).has(vote.block_hash, vote.validator_id)
 
     def may_prove(self, vote: Vote) -> bool:
-        """True when the vote contradicts an earlier one and there is no evidence against the member yet."""
+        """Return whether the vote conflicts with a counted vote of a validator that has not been reported yet."""
         first = self.tally(round_of(vote), vote.phase).first_of(vote.validator_id)
         return first is not None and first.block_hash != vote.block_hash and vote.validator_id not in self._reported
 
     def counts(self, vote: Vote) -> bool:
-        """True when the vote is by a member of the epoch, with a key that the epoch lists for it."""
+        """Return whether the vote has a valid phase, and names a validator and key that the directory lists."""
         return vote.phase in (PREVOTE, PRECOMMIT) and (vote.validator_id, vote.key_id) in self._keys
 
     def add(self, vote: Vote, *, current: Round, revoked: bool = False) -> Equivocation | None:
-        """Counts a vote of a member; returns evidence with the member's first equivocation at the height.
+        """Count a member's vote, and return evidence if it is that member's first equivocation at this height.
 
-        One proof for each member and height is enough. More would let a faulty validator fill the memory of the others.
+        ``current`` is this node's round. The vote is dropped if the member has already voted in too many other rounds.
+        One proof per member and height is enough, and more would let a faulty validator exhaust the memory of other
+        nodes.
         """
         round_ = round_of(vote)
         if not self._make_room(vote.validator_id, round_, current):
@@ -74,27 +84,27 @@ class VoteBook:
         return evidence_of(first, vote)
 
     def tally(self, round_: Round, phase: int) -> Tally:
-        """Returns the votes of a phase of a round. The caller must not add to them."""
+        """Return the tally of one phase of a round, which may be empty. The caller must not modify it."""
         return self._tallies.get((round_, phase), _EMPTY)
 
     def has_polka(self, round_: Round, block_hash: str) -> bool:
-        """True when a quorum prevoted the block in the round, with votes under revoked keys included."""
+        """Return whether a quorum prevoted the block in the round, including votes under revoked keys."""
         return self.tally(round_, PREVOTE).proven(block_hash) >= self.quorum
 
     def agreed(self, phase: int) -> list[tuple[Round, str]]:
-        """Returns the rounds in which a quorum prevoted or precommitted a block, with that block, in order."""
+        """Return (round, block hash) for each round in which one block has a quorum in this phase, oldest first."""
         return sorted(self._agreed[phase].items())
 
     def is_backed(self, block_hash: str) -> bool:
-        """True when at least one honest validator must have voted for the block in some round."""
+        """Return whether the block has votes with f + 1 weight in some round and phase, and thus an honest vote."""
         return any(tally.proven(block_hash) >= self.honest for tally in self._tallies.values())
 
     def others_weight(self) -> int:
-        """Returns the weight of all other validators with a known vote at this height."""
+        """Return the total weight of the other validators that have voted at this height."""
         return sum(self._weights[name] for name in self._rounds if name != self._own_id)
 
     def has_heard(self, validator_id: str) -> bool:
-        """True when a vote of the validator is known, whatever its round."""
+        """Return whether any vote of the validator has been received at this height."""
         return validator_id in self._rounds
 
     def votes_of(self, validator_id: str) -> list[Vote]:
@@ -103,23 +113,29 @@ class VoteBook:
         return [vote for vote in first_votes if vote is not None]
 
     def terms_beyond(self, term: int) -> list[int]:
-        """Returns the highest terms of the members that have voted above this one, in the order of their ids."""
+        """Return the highest term of each member that has voted above ``term``, ordered by member id."""
         latest = [max(self._rounds[name]).term for name in sorted(self._rounds) if self._rounds[name]]
         return [found for found in latest if found > term]
 
     def term_of_others(self) -> int:
-        """Returns the highest term that votes prove an honest other validator to have reached, 0 without such votes."""
+        """Return the highest term that other validators with f + 1 weight have reached, or 0.
+
+        At least one of them is honest, so faulty validators cannot inflate the result.
+        """
         reached = self._reached_by(self.honest, without=self._own_id)
         return 0 if reached is None else reached.term
 
     def latest_honest_round(self) -> Round | None:
-        """Returns the highest round that votes of f + 1 weight prove an honest validator to have reached."""
+        """Return the highest round that validators with f + 1 weight, and thus an honest one, have reached, or None."""
         if self._latest is None:
             self._latest = (self._reached_by(self.honest),)
         return self._latest[0]
 
     def last_exit(self, before: Round) -> Round | None:
-        """Returns the latest earlier round with a quorum of precommits, which let validators leave it."""
+        """Return the latest round before ``before`` in which a quorum precommitted (a block or nil), or None.
+
+        These precommits allow a validator that is still in that round to leave it.
+        """
         rounds = [
             round_
             for (round_, phase), tally in self._tallies.items()
@@ -128,7 +144,7 @@ class VoteBook:
         return max(rounds, default=None)
 
     def prune(self, current: Round) -> None:
-        """Forgets past rounds, except the latest few, and the latest few in which a quorum voted for one block."""
+        """Drop the votes of rounds before ``current``, except the latest few and the latest few with a block quorum."""
         past = sorted({round_ for round_, _ in self._tallies if round_ < current}, reverse=True)
         agreed = [round_ for round_ in past if any(round_ in found for found in self._agreed.values())]
         kept = {*past[:PAST_ROUNDS_KEPT], *agreed[:PAST_ROUNDS_KEPT]}
@@ -140,11 +156,12 @@ class VoteBook:
         self._latest = None
         for rounds in self._rounds.values():
             for round_ in [item for item in rounds if item < current and item not in kept]:
-                # The highest known round of a validator stays, since it counts for skipping rounds.
+                # A validator's last remaining round is retained, because it counts toward skipping rounds.
                 if len(rounds) > 1:
                     del rounds[round_]
 
     def _reached_by(self, needed: int, *, without: str | None = None) -> Round | None:
+        """Return the highest round that validators with a total weight of ``needed`` have reached, or None."""
         known = [(max(rounds), name) for name, rounds in self._rounds.items() if rounds and name != without]
         latest = sorted(known, reverse=True)
         weight = 0
@@ -155,11 +172,18 @@ class VoteBook:
         return None
 
     def _is_agreed(self, tally: Tally, phase: int, block_hash: str) -> bool:
+        """Return whether the block has a quorum.
+
+        Votes under revoked keys count for prevotes, but not for precommits.
+        """
         weight = tally.proven(block_hash) if phase == PREVOTE else tally.weight_of(block_hash)
         return weight >= self.quorum
 
     def _make_room(self, validator_id: str, round_: Round, current: Round) -> bool:
-        """Bounds the rounds of each validator: the highest future ones and the first past ones stay."""
+        """Return whether a validator's vote in a round may be stored, evicting its lowest future round if necessary.
+
+        This bounds the memory per validator. Its highest future rounds and its first received past rounds are retained.
+        """
         known = self._rounds.get(validator_id, {})
         if round_ in known or round_ == current:
             return True
@@ -182,11 +206,11 @@ class VoteBook:
 
 
 class Tally:
-    """The votes of one phase of one round.
+    """The votes of one phase of one round, with their weights by value (a block hash, or None for nil).
 
-    A validator counts once towards the round and once towards each value that it voted for. Otherwise a validator that
-    sends different votes to different nodes could hide a quorum from some of them. A vote under a revoked key counts
-    towards the round and towards what is *proven*, never towards a decision.
+    A validator counts once toward the total ``weight``, and once toward each value that it voted for. Otherwise a
+    validator that sends different votes to different nodes could hide a quorum from some of them. A vote under a
+    revoked key counts toward ``weight`` and ``weight_with_revoked``, but never toward a decision.
     """
 
     def __init__(self) -> None:
@@ -197,17 +221,18 @@ class Tally:
         self.weight = 0
 
     def first_of(self, validator_id: str) -> Vote | None:
-        """Returns the first vote seen of the validator."""
+        """Return the first vote that was received from the validator, or None."""
         return self._first.get(validator_id)
 
     def has(self, value: str | None, validator_id: str) -> bool:
-        """True when the validator's vote for the value is counted."""
+        """Return whether the validator's vote for this value (a block hash, or None for nil) has been counted."""
         return validator_id in self._by_value.get(value, ())
 
     def add(self, vote: Vote, weight: int, *, revoked: bool = False) -> bool:
-        """Counts the vote; returns whether it was new.
+        """Count a vote with its validator's weight, and return whether it was added.
 
-        A third different vote of a validator counts only if another validator has voted for the same block.
+        Duplicates are ignored. To bound memory, a validator's third conflicting vote is added only if another validator
+        has voted for the same value.
         """
         voters = self._by_value.get(vote.block_hash)
         if voters is not None and vote.validator_id in voters:
@@ -224,7 +249,7 @@ class Tally:
         return True
 
     def remove(self, validator_id: str, weight: int) -> None:
-        """Forgets all votes of the validator."""
+        """Remove all votes of a validator, whose voting weight is ``weight``."""
         if self._first.pop(validator_id, None) is None:
             return
         self.weight -= weight
@@ -236,32 +261,32 @@ class Tally:
                 del self._by_value[value], self._proven[value]
 
     def weight_of(self, value: str | None) -> int:
-        """Returns the weight of the votes for a block, or for nil, that may decide."""
+        """Return the weight of the votes for a block hash (None for nil), excluding votes under revoked keys."""
         return self.proven(value) - sum(self._revoked.get(value, {}).values())
 
     def proven(self, value: str | None) -> int:
-        """Returns the weight of all votes for a block, or for nil, those under revoked keys included."""
+        """Return the weight of the votes for a block hash (None for nil), including votes under revoked keys."""
         return self._proven.get(value, 0)
 
     def block_with(self, weight: int) -> str | None:
-        """Returns a block whose votes have at least this weight, if there is one."""
+        """Return the hash of a block whose votes have at least this weight, or None. Revoked keys are not counted."""
         for value in self._proven:
             if value is not None and self.weight_of(value) >= weight:
                 return value
         return None
 
     def votes(self, value: str | None) -> tuple[Vote, ...]:
-        """Returns the votes for a value in the order of validator ids."""
+        """Return all votes for a block hash (None for nil), sorted by validator id."""
         voters = self._by_value.get(value, {})
         return tuple(voters[validator_id] for validator_id in sorted(voters))
 
     def deciding_votes(self, value: str | None) -> tuple[Vote, ...]:
-        """Returns the votes for a value that may decide, in the order of validator ids."""
+        """Return the votes for a block hash that are not under revoked keys, sorted by validator id."""
         revoked = self._revoked.get(value, {})
         return tuple(vote for vote in self.votes(value) if vote.validator_id not in revoked)
 
     def all_votes(self) -> Iterator[Vote]:
-        """Yields every vote."""
+        """Yield the votes for all blocks and for nil, including conflicting votes of one validator."""
         for voters in self._by_value.values():
             yield from voters.values()
 
@@ -272,14 +297,18 @@ class Tally:
 _EMPTY = Tally()
 
 
-# Proposals of a height: one accepted for each round, a few waiting for each proposer.
+# Proposals of a height: one accepted proposal per round, and a few waiting proposals per proposer.
 
 ROUNDS_KEPT = 4
 WAITING_PER_PROPOSER = 3
 
 
 class Proposals:
-    """The proposals of one height. Their memory is bounded by the number of members."""
+    """The received proposals and their blocks at one height, in memory that is bounded by the number of members.
+
+    A proposal is *accepted* if it is the one to vote on in its round. It is *waiting* if its round has not started, or
+    its proposer is not yet confirmed for that round. ``seen`` is True once any proposal has been accepted.
+    """
 
     def __init__(self) -> None:
         self._accepted: dict[Round, ProposalBody] = {}
@@ -288,32 +317,32 @@ class Proposals:
         self.seen = False
 
     def accept(self, body: ProposalBody) -> None:
-        """Accepts the proposal of a round, unless the round has one."""
+        """Make this the proposal to vote on in its round, unless the round already has one, and store its block."""
         self.seen = True
         self._accepted.setdefault(round_of(body.proposal), body)
         self.keep(body)
 
     def keep(self, body: ProposalBody) -> None:
-        """Keeps the block of an accepted proposal, or one that has votes."""
+        """Store the proposed block for lookup by hash, without accepting the proposal."""
         self._blocks.setdefault(body.proposal.block_hash, body)
 
     def wait(self, body: ProposalBody) -> None:
-        """Keeps a proposal whose proposer is not known to be that of the round: the newest few of each."""
+        """Hold a proposal that cannot be accepted yet. Only the newest few of each proposer are retained."""
         kept = self._waiting.setdefault(body.proposal.proposer_id, [])
         if body not in kept:
             kept.append(body)
             del kept[:-WAITING_PER_PROPOSER]
 
     def accepted(self, round_: Round) -> ProposalBody | None:
-        """Returns the accepted proposal of the round."""
+        """Return the proposal that was accepted for voting in the round, or None."""
         return self._accepted.get(round_)
 
     def waiting(self, round_: Round) -> list[ProposalBody]:
-        """Returns the waiting proposals for the round."""
+        """Return the proposals for the round that are held but have not been accepted."""
         return [body for body in self._all_waiting() if round_of(body.proposal) == round_]
 
     def block(self, block_hash: str) -> ProposalBody | None:
-        """Returns a proposal of the block from any round."""
+        """Return a stored or waiting proposal of this block from any round, or None."""
         body = self._blocks.get(block_hash)
         if body is not None:
             return body
@@ -323,7 +352,10 @@ class Proposals:
         return None
 
     def prune(self, current: Round, *, needed: Callable[[str], bool]) -> None:
-        """Forgets past rounds except the latest few, and their blocks unless they are needed."""
+        """Drop the proposals of rounds before ``current``, except the latest few accepted ones.
+
+        The block of a dropped proposal is retained if ``needed`` returns True for its hash.
+        """
         past = sorted((round_ for round_ in self._accepted if round_ < current), reverse=True)
         for round_ in past[ROUNDS_KEPT:]:
             del self._accepted[round_]
@@ -340,23 +372,26 @@ class Proposals:
         return [body for kept in self._waiting.values() for body in kept]
 
 
-# Votes of decided heights. A late vote can still prove equivocation.
+# Votes of decided heights, which are retained because a late vote can still prove equivocation.
 
 HEIGHTS_KEPT = 4
 
 
 class LateVoteChecker:
-    """The counted votes of the latest decided heights, to compare late votes with.
+    """Detects equivocation by comparing late votes with the counted votes of the last few decided heights.
 
-    A validator may send one vote to some nodes and another one to the rest. Then the contradiction may appear only
-    after the height is decided.
+    A validator may send one vote to some nodes and a conflicting vote to the rest. The conflict may then become visible
+    only after the height is decided.
     """
 
     def __init__(self) -> None:
         self._books: dict[int, VoteBook] = {}
 
     def add(self, height: int, book: VoteBook, certificate: CommitCertificate | None) -> list[Equivocation]:
-        """Keeps the votes of a decided height; returns evidence of those that contradict its checked certificate."""
+        """Retain the votes of a decided height, and return evidence for votes that conflict with its certificate.
+
+        ``certificate`` must be verified. It is ignored if it is None or belongs to another height.
+        """
         found: list[Equivocation] = []
         if certificate is not None and certificate.height == height:
             decided = round_of(certificate)
@@ -368,16 +403,16 @@ class LateVoteChecker:
         return found
 
     def may_prove(self, vote: Vote) -> bool:
-        """True when the vote, if its signature verifies, proves equivocation."""
+        """Return whether a late vote, if its signature is valid, is new proof that its validator equivocated."""
         book = self._books.get(vote.height)
         return book is not None and book.counts(vote) and book.may_prove(vote)
 
     def votes_of(self, validator_id: str) -> list[Vote]:
-        """Return the validator's votes at the decided heights that are kept."""
+        """Return the validator's votes at the decided heights that are still retained."""
         return [vote for book in self._books.values() for vote in book.votes_of(validator_id)]
 
     def compare(self, vote: Vote) -> Equivocation | None:
-        """Returns the evidence of a verified vote and the counted one that it contradicts, if any."""
+        """Return evidence if a verified late vote conflicts with a counted vote, and None otherwise."""
         book = self._books.get(vote.height)
         if book is None or not self.may_prove(vote):
             return None
