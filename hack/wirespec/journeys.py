@@ -7,7 +7,7 @@ import dataclasses
 from agentworld_client.gateway import MAX_ANSWER_BYTES
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT
-from agentworld_core.consensus.compact_proposals import OFFER_BYTES
+from agentworld_core.consensus.compact_proposals import MAX_OFFER_BYTES
 from agentworld_core.ledger.block import CHUNK_LIMIT, MANIFEST_LIMIT
 from agentworld_core.ledger.chain import SEGMENT_LIMIT
 from agentworld_core.ledger.preview import PREVIEW_BYTES
@@ -48,7 +48,7 @@ JOURNEYS: dict[str, tuple[Journey, ...]] = {
         Journey(ROW, "`signed` of `votes.sqlite`, before it is sent", RECORD_LIMIT),
     ),
     "block_preview": (Journey(GOSSIP, "`aw.<world>.consensus.preview`", PREVIEW_BYTES),),
-    "proposal_offer": (Journey(GOSSIP, "`aw.<world>.consensus.offer`", OFFER_BYTES),),
+    "proposal_offer": (Journey(GOSSIP, "`aw.<world>.consensus.offer`", MAX_OFFER_BYTES),),
     "omissions": (Journey(GOSSIP, "`aw.<world>.consensus.omissions`", omissions.NOTICE_LIMIT),),
     "vote": (Journey(GOSSIP, "`aw.<world>.consensus.vote`", validator.VOTE_LIMIT),),
     "head": (

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from agentworld_core.codec import encode
-from agentworld_core.consensus.certificates import certificate_of
+from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import HeaderInput, action_root_of, block_hash_of, execute
@@ -91,7 +91,7 @@ def _certificate(chain: ChainState, block: WorldBlock, round_: Round | None) -> 
         )
         for name in ("a", "b")
     ]
-    return certificate_of(votes)
+    return build_certificate(votes)
 
 
 def judged(world: SmallWorld) -> Iterator[dict[str, Any]]:

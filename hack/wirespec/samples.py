@@ -14,9 +14,9 @@ from typing import Any
 from agentworld_core.alerts.commands import REPLAY, AlertsCommand
 from agentworld_core.blob_protocol import Contents, GetContents
 from agentworld_core.codec import encode, encode_value
-from agentworld_core.consensus.certificates import certificate_of
+from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.consensus.compact_proposals import ProposalOffer
-from agentworld_core.consensus.equivocation import evidence_of
+from agentworld_core.consensus.equivocation import build_evidence
 from agentworld_core.consensus.height import draft_proposal, draft_vote
 from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
 from agentworld_core.hashing import EMPTY_HASH, content_id, digest
@@ -163,7 +163,7 @@ class SmallWorld:
             (block, self.bundle.batch),
             block_hash=self.block_hash,
             round_=Round(7, 1),
-            since=Round(7, 0),
+            polka_round=Round(7, 0),
             proposer_id="a",
         )
         self.body = dataclasses.replace(self.body, proposal=sign(self.body.proposal, signer("a")))
@@ -212,7 +212,7 @@ class SmallWorld:
             timestamp_ms=1_767_225_601_000,
         )
         block, batch, execution = make_block(self.chain, self.actions, header, signer("a"), directory=self.successor)
-        certificate = certificate_of(self.vote(name, PRECOMMIT, block_hash_of(block)) for name in ("a", "b"))
+        certificate = build_certificate(self.vote(name, PRECOMMIT, block_hash_of(block)) for name in ("a", "b"))
         return execution, BlockBundle(block, batch, certificate)
 
 
@@ -271,9 +271,9 @@ def world_samples(world: SmallWorld) -> Iterator[tuple[str, Any]]:
     yield "the answer", Blocks((bundle,))
     yield (
         "c voted twice",
-        evidence_of(world.vote("c", PRECOMMIT, world.block_hash), world.vote("c", PRECOMMIT, EMPTY_HASH)),
+        build_evidence(world.vote("c", PRECOMMIT, world.block_hash), world.vote("c", PRECOMMIT, EMPTY_HASH)),
     )
-    yield "c proposed twice", evidence_of(*(world.proposal("c", value) for value in (world.block_hash, EMPTY_HASH)))
+    yield "c proposed twice", build_evidence(*(world.proposal("c", value) for value in (world.block_hash, EMPTY_HASH)))
     transfer = WriterTransfer(WORLD, "b", 7, world.genesis.created_at_ms + 60_000, ())
     yield "governance wants b to write", add_signature(transfer, signer("gov"))
     yield "all that is revoked", Revocations(WORLD, (world.revocation,))

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from agentworld_core.codec import encode, encode_value
-from agentworld_core.consensus.certificates import vote_in
+from agentworld_core.consensus.certificates import vote_from_certificate
 from agentworld_core.errors import RETRYABLE_WIRE_CODES, WIRE_CODES
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import CommitCertificate
@@ -109,7 +109,7 @@ def _signatures(value: Any) -> Iterator[dict[str, str]]:
     """Yields every signature that the message carries for itself, with the bytes that it covers."""
     if isinstance(value, CommitCertificate):
         for vote in value.votes:
-            yield _signature(signers()[vote.key_id], signed_bytes(vote_in(value, vote)), vote.signature)
+            yield _signature(signers()[vote.key_id], signed_bytes(vote_from_certificate(value, vote)), vote.signature)
     elif hasattr(value, "signatures"):
         for item in value.signatures:
             yield _signature(signers()[item.key_id], signed_bytes(value), item.signature)

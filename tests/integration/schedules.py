@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from agentworld_core.codec import encode
-from agentworld_core.consensus.certificates import certificate_of
+from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id, digest
 from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
@@ -162,7 +162,7 @@ class History:
                 signature=b"",
             )
             votes.append(sign(vote, self._key_of(member)))
-        return certificate_of(votes)
+        return build_certificate(votes)
 
     # Actions
 

@@ -12,7 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from agentworld_core.consensus.certificates import verify_vote
-from agentworld_core.consensus.equivocation import PER_VALIDATOR, ROUNDS_PER_PROPOSER, offender_of
+from agentworld_core.consensus.equivocation import MAX_PROOFS_PER_VALIDATOR, ROUNDS_PER_PROPOSER, offender_of
 from agentworld_core.consensus.votes import HEIGHTS_KEPT
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import Proposal, Round, Vote
@@ -88,7 +88,7 @@ class Accusations:
             proven = {(offender_of(item), item.first.height) for item in proofs}
             counts = Counter(offender_of(item) for item in proofs)
             for name, height in self._due.get(node.end, {}):
-                if counts[name] < PER_VALIDATOR and (name, height) not in proven:
+                if counts[name] < MAX_PROOFS_PER_VALIDATOR and (name, height) not in proven:
                     raise Violation(
                         "ACCOUNTABLE", f"{node.name} saw two votes of {name} at {height} and accuses nobody"
                     )

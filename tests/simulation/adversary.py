@@ -309,7 +309,7 @@ class Liar:
         directory = chain.directory_at(chain.height + 1)
         since = Round(round_.term, round_.attempt - 1) if round_.attempt and self.rng.random() < 0.2 else None
         names = {"block_hash": content_id(encode(made[0])), "proposer_id": self.name}
-        body: ProposalBody = draft_proposal(directory, made, round_=round_, since=since, **names)
+        body: ProposalBody = draft_proposal(directory, made, round_=round_, polka_round=since, **names)
         signed = dataclasses.replace(body, proposal=sign(body.proposal, self._key(directory)))
         self._send(("proposal", encode(signed)))
 

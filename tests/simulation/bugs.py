@@ -21,9 +21,9 @@ from agentworld_core.consensus.events import (
     ProposalValidated,
     VoteDurable,
 )
-from agentworld_core.consensus.height import TERM_STEP, TermCatchUp
+from agentworld_core.consensus.height import MAX_TERM_JUMP, TermCatchUp
 from agentworld_core.consensus.recovery import VoteRecovery
-from agentworld_core.consensus.schedule import Proposers
+from agentworld_core.consensus.schedule import ProposerSchedule
 from agentworld_core.errors import KeyRevoked, StateMismatch
 from agentworld_core.ledger import validate
 from agentworld_core.ledger.block import block_hash_of, make_block
@@ -114,7 +114,7 @@ def forget_the_lock(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_reported_votes(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(VoteRecovery, "note_heard", lambda *_: False)
+    patch.setattr(VoteRecovery, "note_from_peer", lambda *_: False)
 
 
 # Counting
@@ -143,13 +143,13 @@ def count_again(patch: pytest.MonkeyPatch) -> None:
 
     def count(self: votes.Tally, vote: Vote, weight: int, *, revoked: bool = False) -> bool:
         if vote.validator_id in self._by_value.get(vote.block_hash, {}):
-            self._proven[vote.block_hash] += weight
+            self._weight_by_value[vote.block_hash] += weight
             self.weight += weight
             return True
         return add(self, vote, weight, revoked=revoked)
 
     patch.setattr(votes.Tally, "add", count)
-    patch.setattr(ConsensusEngine, "is_news", lambda *_: True)
+    patch.setattr(ConsensusEngine, "should_process_vote", lambda *_: True)
 
 
 def count_heads(patch: pytest.MonkeyPatch) -> None:
@@ -206,7 +206,7 @@ def no_fencing(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_rotate(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Proposers, "rotates", lambda self, _: self.leaseless)
+    patch.setattr(ProposerSchedule, "rotates", lambda self, _: self.leaseless)
 
 
 def follow_nobody(patch: pytest.MonkeyPatch) -> None:
@@ -217,15 +217,15 @@ def follow_without_end(patch: pytest.MonkeyPatch) -> None:
     """Goes on to where the liar is from wherever it has got to."""
 
     def farther(self: TermCatchUp, term: int) -> int | None:
-        beyond = self._book.terms_beyond(term)
-        self._times += 1
-        return min(beyond[self._times % len(beyond)], term + TERM_STEP) if beyond else None
+        beyond = self._book.terms_above(term)
+        self._choice_count += 1
+        return min(beyond[self._choice_count % len(beyond)], term + MAX_TERM_JUMP) if beyond else None
 
     patch.setattr(TermCatchUp, "next_term", farther)
 
 
 def never_repeat(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(voting, "what_to_repeat", lambda *_: [])
+    patch.setattr(voting, "rebroadcast_effects", lambda *_: [])
 
 
 class TakesVotesOfOtherHeights(SimNode):
@@ -350,13 +350,13 @@ def keep_the_term(patch: pytest.MonkeyPatch) -> None:
 
 
 def forget_decided_votes(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(votes.LateVoteChecker, "may_prove", lambda *_: False)
+    patch.setattr(votes.LateVoteChecker, "proves_equivocation", lambda *_: False)
     # Or the two proposals that the same twin makes at the height would give it away in most seeds.
     patch.setattr(equivocation.ProposalEquivocationDetector, "note", lambda *_: None)
 
 
 def accuse_nobody(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(votes, "evidence_of", lambda *_: None)
+    patch.setattr(votes, "build_evidence", lambda *_: None)
 
 
 def compare_no_proposals(patch: pytest.MonkeyPatch) -> None:

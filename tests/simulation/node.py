@@ -43,7 +43,7 @@ from agentworld_core.consensus.events import (
     WorkPending,
 )
 from agentworld_core.consensus.recovery import RecoveryState
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS
+from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.consensus.vote_reports import VoteReport, verify_report
 from agentworld_core.errors import AgentWorldError, StateMismatch
 from agentworld_core.ledger.validate import check_committed
@@ -349,7 +349,7 @@ class SimNode:
         key = self.signer_at(effect.height)
         if effect.height != self.chain.height + 1 or key is None:
             return
-        if effect.round.attempt < WRITER_ATTEMPTS and self.successor is not None:
+        if effect.round.attempt < SEQUENCER_ATTEMPTS and self.successor is not None:
             return  # about to give the lease away
         actions = tuple(self.pool.values())[:ACTIONS_IN_A_BLOCK]
         directory = self.wanted_directory if self.may_change_directory() else None
@@ -517,7 +517,7 @@ class SimNode:
 
     def handle_vote(self, vote: Vote) -> None:
         self.world.oracles.vote_heard(self, vote)
-        if vote.height <= self.chain.height + 2 and self.engine.is_news(vote):
+        if vote.height <= self.chain.height + 2 and self.engine.should_process_vote(vote):
             self.step(receive_vote(self.chain.directory_at(vote.height), self.revoked(), vote))
 
     def handle_report(self, source: str, report: VoteReport) -> None:

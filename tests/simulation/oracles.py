@@ -327,5 +327,5 @@ def count_memory(node: SimNode) -> dict[str, int]:
         "proposals": len(proposals._accepted) + len(proposals._blocks) + len(proposals._all_waiting()),
         "verdicts": len(voting.verdicts) + len(voting._validating),
         "own votes": len(voting.own.votes),
-        "votes for the next height": sum(len(kept) for kept in node.engine._next._votes.values()),
+        "votes for the next height": sum(len(kept) for kept in node.engine._next_height_buffer._votes.values()),
     }

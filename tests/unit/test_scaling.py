@@ -152,7 +152,7 @@ def test_a_validator_broadcasts_two_votes_for_a_commit(validators: int, leader: 
     block_hash = block_hash_of(block)
     if leader != "a":
         body = draft_proposal(
-            directory, (block, batch), block_hash=block_hash, round_=round_, since=None, proposer_id=leader
+            directory, (block, batch), block_hash=block_hash, round_=round_, polka_round=None, proposer_id=leader
         )
         bench.propose(dataclasses.replace(body, proposal=sign(body.proposal, worlds.signer(leader))))
     for phase in (PREVOTE, PRECOMMIT):

@@ -46,23 +46,23 @@ def check_certificate(certificate: CommitCertificate, directory: Directory) -> N
     if certificate.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=certificate.world_id)
     if certificate.directory_epoch != directory.epoch:
-        says = f"epoch {directory.epoch} is in force at height {certificate.height}"
-        raise StateMismatch(says, field="directory_epoch", value=certificate.directory_epoch)
+        detail = f"epoch {directory.epoch} is in force at height {certificate.height}"
+        raise StateMismatch(detail, field="directory_epoch", value=certificate.directory_epoch)
     weight = 0
-    seen: dict[str, int] = {}
-    for index, item in enumerate(certificate.votes):
+    index_by_validator: dict[str, int] = {}
+    for index, entry in enumerate(certificate.votes):
         field = f"votes[{index}]"
-        if item.validator_id in seen:
-            says = f"has voted at votes[{seen[item.validator_id]}] already"
-            raise InvalidField(says, field=f"{field}.validator_id", value=item.validator_id)
-        seen[item.validator_id] = index
-        weight += _check_vote(certificate, item, directory, field=field)
+        if entry.validator_id in index_by_validator:
+            detail = f"has voted at votes[{index_by_validator[entry.validator_id]}] already"
+            raise InvalidField(detail, field=f"{field}.validator_id", value=entry.validator_id)
+        index_by_validator[entry.validator_id] = index
+        weight += _check_vote(certificate, entry, directory, field=field)
     needed = quorum_weight(directory)
     if weight < needed:
         raise Unauthorized(f"needs weight {needed}, has {weight}", field="votes")
 
 
-def vote_in(certificate: CommitCertificate, item: CertificateVote) -> Vote:
+def vote_from_certificate(certificate: CommitCertificate, entry: CertificateVote) -> Vote:
     """Reconstruct the signed precommit from one entry of a commit certificate."""
     return Vote(
         world_id=certificate.world_id,
@@ -72,13 +72,13 @@ def vote_in(certificate: CommitCertificate, item: CertificateVote) -> Vote:
         phase=PRECOMMIT,
         block_hash=certificate.block_hash,
         directory_epoch=certificate.directory_epoch,
-        validator_id=item.validator_id,
-        key_id=item.key_id,
-        signature=item.signature,
+        validator_id=entry.validator_id,
+        key_id=entry.key_id,
+        signature=entry.signature,
     )
 
 
-def certificate_of(votes: Iterable[Vote]) -> CommitCertificate:
+def build_certificate(votes: Iterable[Vote]) -> CommitCertificate:
     """Build a commit certificate from precommits. Signatures and quorum are not checked.
 
     Raises InvalidField unless there is at least one vote and all are precommits for the same block, height, round and
@@ -97,25 +97,25 @@ def certificate_of(votes: Iterable[Vote]) -> CommitCertificate:
         directory_epoch=first.directory_epoch,
         votes=tuple(CertificateVote(v.validator_id, v.key_id, v.signature) for v in ordered),
     )
-    for vote, item in zip(ordered, certificate.votes, strict=True):
-        if vote_in(certificate, item) != vote:
+    for vote, entry in zip(ordered, certificate.votes, strict=True):
+        if vote_from_certificate(certificate, entry) != vote:
             raise InvalidField("must all be the same precommit", field="votes", value=vote.validator_id)
     return certificate
 
 
-def _check_vote(certificate: CommitCertificate, item: CertificateVote, directory: Directory, *, field: str) -> int:
+def _check_vote(certificate: CommitCertificate, entry: CertificateVote, directory: Directory, *, field: str) -> int:
     """Verify the signature of one certificate entry, and return its validator's voting weight.
 
     ``field`` is the path of the entry, which is prepended to the field of a raised error.
     """
     try:
-        key = key_in_directory(directory, item.validator_id, item.key_id)
+        key = key_in_directory(directory, entry.validator_id, entry.key_id)
     except AgentWorldError as error:
         error.field = f"{field}.{'validator_id' if error.field == 'member_id' else error.field}"
         raise
-    if not verify_bytes(key.public_key, item.signature, signed_bytes(vote_in(certificate, item))):
-        raise InvalidSignature("does not verify", field=f"{field}.signature", value=item.validator_id)
-    member = find_member(directory, item.validator_id)
+    if not verify_bytes(key.public_key, entry.signature, signed_bytes(vote_from_certificate(certificate, entry))):
+        raise InvalidSignature("does not verify", field=f"{field}.signature", value=entry.validator_id)
+    member = find_member(directory, entry.validator_id)
     return member.weight if member is not None else 0
 
 
@@ -149,15 +149,15 @@ def receive_proposal(directory: Directory, revoked_key_ids: Collection[str], bod
 
 def verify_vote(directory: Directory, vote: Vote) -> None:
     """Raise an AgentWorldError unless the vote is signed with a valid key of a member of the directory."""
-    _check_place(directory, vote)
+    _check_world_and_epoch(directory, vote)
     if vote.phase not in (PREVOTE, PRECOMMIT):
         raise InvalidField("must be 1 (prevote) or 2 (precommit)", field="phase", value=vote.phase)
     verify(vote, key_in_directory(directory, vote.validator_id, vote.key_id).public_key)
 
 
-def verify_proposal_alone(directory: Directory, proposal: Proposal) -> None:
+def verify_proposal_signature(directory: Directory, proposal: Proposal) -> None:
     """Raise an AgentWorldError unless a member of the directory signed the proposal. The block is not checked."""
-    _check_place(directory, proposal)
+    _check_world_and_epoch(directory, proposal)
     verify(proposal, key_in_directory(directory, proposal.proposer_id, proposal.key_id).public_key)
 
 
@@ -167,7 +167,7 @@ def verify_proposal(directory: Directory, body: ProposalBody) -> None:
     Raises an AgentWorldError otherwise. The block is not executed here (see ``ValidateProposal``), and the engine
     checks whether it is the proposer's turn.
     """
-    verify_offer(directory, body.proposal, body.block)
+    verify_compact_proposal(directory, body.proposal, body.block)
     if (body.batch.world_id, body.batch.height) != (body.proposal.world_id, body.proposal.height):
         raise StateMismatch("is not of the proposal's world and height", field="batch.height", value=body.batch.height)
     # The proposal's signature covers only the block. Without this check, a peer that swapped the batch in transit could
@@ -177,26 +177,30 @@ def verify_proposal(directory: Directory, body: ProposalBody) -> None:
         raise HashMismatch("is not the content id of the batch", field="block.action_root", value=action_root)
 
 
-def verify_offer(directory: Directory, proposal: Proposal, block: WorldBlock) -> None:
+def verify_compact_proposal(directory: Directory, proposal: Proposal, block: WorldBlock) -> None:
     """Verify a proposal and its block without the batch.
 
     Both must be signed by members of the directory, and the block must match the proposal's hash, height, epoch and
     round. Raises an AgentWorldError otherwise.
     """
-    _check_place(directory, proposal)
+    _check_world_and_epoch(directory, proposal)
     # A new block is built in the round of its proposal. A block that is proposed again keeps its original round, and
     # its valid round lies between the two rounds (line 28 of algorithm 1, see ``height``).
-    made_in, last = round_of(block), round_of(proposal)
-    valid = valid_round(proposal)
-    if valid is None and made_in != last:
-        raise StateMismatch("a first proposal carries a block of its own round", field="block.attempt", value=made_in)
-    if valid is not None and not made_in <= valid < last:
-        raise StateMismatch("must be before the proposal and not before the block", field="valid_attempt", value=valid)
+    block_round, proposal_round = round_of(block), round_of(proposal)
+    polka_round = valid_round(proposal)
+    if polka_round is None and block_round != proposal_round:
+        raise StateMismatch(
+            "a first proposal carries a block of its own round", field="block.attempt", value=block_round
+        )
+    if polka_round is not None and not block_round <= polka_round < proposal_round:
+        raise StateMismatch(
+            "must be before the proposal and not before the block", field="valid_attempt", value=polka_round
+        )
     if (block.world_id, block.height) != (proposal.world_id, proposal.height):
         raise StateMismatch("is not of the proposal's world and height", field="block.height", value=block.height)
     if block.directory_epoch != proposal.directory_epoch:
         raise StateMismatch("is not the proposal's epoch", field="block.directory_epoch", value=block.directory_epoch)
-    if valid is None and block.proposer_id != proposal.proposer_id:
+    if polka_round is None and block.proposer_id != proposal.proposer_id:
         raise StateMismatch("is not the proposer", field="block.proposer_id", value=block.proposer_id)
     verify(proposal, key_in_directory(directory, proposal.proposer_id, proposal.key_id).public_key)
     if content_id(encode(block)) != proposal.block_hash:
@@ -222,9 +226,9 @@ def valid_round(proposal: Proposal) -> Round | None:
     return Round(proposal.valid_term, proposal.valid_attempt)
 
 
-def _check_place(directory: Directory, message: Vote | Proposal) -> None:
+def _check_world_and_epoch(directory: Directory, message: Vote | Proposal) -> None:
     if message.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=message.world_id)
     if message.directory_epoch != directory.epoch:
-        says = f"epoch {directory.epoch} is in force"
-        raise StateMismatch(says, field="directory_epoch", value=message.directory_epoch)
+        detail = f"epoch {directory.epoch} is in force"
+        raise StateMismatch(detail, field="directory_epoch", value=message.directory_epoch)

@@ -16,15 +16,15 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import Proposal, ProposalBody, WorldBlock
 
-LARGE_BYTES = 128 * 1024
+MAX_FULL_PROPOSAL_BYTES = 128 * 1024
 """Larger proposals are gossiped in compact form. Below this size, an offer and a request would cost more."""
-OFFER_BYTES = 128 * 1024
+MAX_OFFER_BYTES = 128 * 1024
 """The largest compact proposal. If the block alone is larger (thousands of segments), the full proposal is sent."""
 # Nodes of earlier releases fetch a batch in parts of this size.
 PART_BYTES = 64 * 1024
 MAX_PARTS = 16
 # The start of an encoded ProposalBody: the header of an array of four items, and the schema number.
-_WHOLE = array_head(4) + bytes([ProposalBody.SCHEMA_NUMBER])  # type: ignore[attr-defined]
+_PROPOSAL_BODY_PREFIX = array_head(4) + bytes([ProposalBody.SCHEMA_NUMBER])  # type: ignore[attr-defined]
 
 
 @message(33, "proposal_offer")
@@ -41,7 +41,7 @@ class ProposalOffer:
 
 
 @dataclass(frozen=True)
-class Batch:
+class ServedBatch:
     """An encoded batch of actions that this node serves to peers, with the content ids of its 64 KiB parts."""
 
     block: WorldBlock
@@ -50,7 +50,7 @@ class Batch:
 
 
 @dataclass(frozen=True)
-class Fetch:
+class BatchFetch:
     """The download of a batch that peers have announced in compact proposals.
 
     The collections are updated while the download runs. ``offers`` has the compact proposals by peer id, ``members``
@@ -65,13 +65,13 @@ class Fetch:
 
 FETCHES_PER_PEER = 2
 """The most downloads that one peer's offers can keep open. A further offer replaces that peer's oldest one."""
-KEPT_PER_PROPOSER = 2
+SERVED_PER_PROPOSER = 2
 """The number of batches of each proposer that this node serves. The newest ones are retained."""
 
 
-def whole(offer: ProposalOffer, batch: bytes) -> bytes:
+def encode_full_proposal(offer: ProposalOffer, batch: bytes) -> bytes:
     """Return the encoded ProposalBody for a compact proposal and its encoded batch, without decoding the batch."""
-    return _WHOLE + encode(offer.proposal) + encode(offer.block) + batch
+    return _PROPOSAL_BODY_PREFIX + encode(offer.proposal) + encode(offer.block) + batch
 
 
 class OfferedBatches:
@@ -82,37 +82,37 @@ class OfferedBatches:
     """
 
     def __init__(self) -> None:
-        self._fetches: dict[str, Fetch] = {}
-        self.kept: dict[str, Batch] = {}
+        self._fetches: dict[str, BatchFetch] = {}
+        self.kept: dict[str, ServedBatch] = {}
         """The batches that this node serves, by content id."""
 
-    def keep(self, block: WorldBlock, encoded: bytes) -> Batch:
+    def keep(self, block: WorldBlock, encoded: bytes) -> ServedBatch:
         """Start serving a block's encoded batch to peers. This may evict an older batch of the same proposer."""
         parts = (encoded[start : start + PART_BYTES] for start in range(0, len(encoded), PART_BYTES))
-        batch = self.kept[block.action_root] = Batch(block, encoded, tuple(map(content_id, parts)))
+        batch = self.kept[block.action_root] = ServedBatch(block, encoded, tuple(map(content_id, parts)))
         # The limit is per proposer, so a proposer that sends many batches evicts only its own.
-        own = [root for root, kept in self.kept.items() if kept.block.proposer_id == block.proposer_id]
-        for root in own[:-KEPT_PER_PROPOSER]:
+        proposer_roots = [root for root, served in self.kept.items() if served.block.proposer_id == block.proposer_id]
+        for root in proposer_roots[:-SERVED_PER_PROPOSER]:
             del self.kept[root]
         return batch
 
-    def offer(self, peer_id: str, offer: ProposalOffer, *, members: Iterable[str]) -> Fetch | None:
+    def offer(self, peer_id: str, offer: ProposalOffer, *, members: Iterable[str]) -> BatchFetch | None:
         """Record a peer's verified offer of a batch that this node does not have.
 
         ``members`` are the currently connected members, which may be asked for the batch. Return the download that the
         caller must start, or None if it is already in progress.
         """
         root = offer.block.action_root
-        known = self._fetches.get(root)
-        if known is None or peer_id not in known.offers:
+        existing = self._fetches.get(root)
+        if existing is None or peer_id not in existing.offers:
             self._make_room(peer_id)
-        fetch = self._fetches.setdefault(root, Fetch(offer.block))
+        fetch = self._fetches.setdefault(root, BatchFetch(offer.block))
         fetch.offers[peer_id] = offer
         fetch.members[:] = members
         fetch.lacking.discard(peer_id)  # the new offer says that the peer has the batch now
-        return fetch if known is None else None
+        return fetch if existing is None else None
 
-    def ended(self, fetch: Fetch, batch: bytes | None) -> list[bytes]:
+    def ended(self, fetch: BatchFetch, batch: bytes | None) -> list[bytes]:
         """Finish a download, and return the encoded full proposals that the fetched batch completes.
 
         ``batch`` is None if the download failed. The result is empty in that case, and if the download has been
@@ -125,7 +125,7 @@ class OfferedBatches:
         if batch is None:
             return []
         self.keep(fetch.block, batch)
-        return list(dict.fromkeys(whole(offer, batch) for offer in fetch.offers.values()))
+        return list(dict.fromkeys(encode_full_proposal(offer, batch) for offer in fetch.offers.values()))
 
     def decided(self, height: int) -> None:
         """Cancel all downloads up to a decided height, and stop serving the batches of lower heights.
@@ -138,8 +138,8 @@ class OfferedBatches:
 
     def _make_room(self, peer_id: str) -> None:
         """Drop a peer's oldest offers to make room for a new one. A download without any offer is canceled."""
-        mine = [root for root, fetch in self._fetches.items() if peer_id in fetch.offers]
-        for root in mine[: len(mine) - FETCHES_PER_PEER + 1]:
+        offered_roots = [root for root, fetch in self._fetches.items() if peer_id in fetch.offers]
+        for root in offered_roots[: len(offered_roots) - FETCHES_PER_PEER + 1]:
             del self._fetches[root].offers[peer_id]
             if not self._fetches[root].offers:
                 del self._fetches[root]

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from agentworld_core.consensus.certificates import vote_in
-from agentworld_core.consensus.equivocation import ProposalEquivocationDetector, place_of
+from agentworld_core.consensus.certificates import vote_from_certificate
+from agentworld_core.consensus.equivocation import ProposalEquivocationDetector, slot_of
 from agentworld_core.consensus.events import (
     BlockBuilt,
     CancelTimer,
@@ -43,7 +43,13 @@ from agentworld_core.consensus.events import (
 )
 from agentworld_core.consensus.height import HeightVoting, VotingStep, check_owner
 from agentworld_core.consensus.recovery import RecoveryState, VoteRecovery
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS, Proposers, TimeoutBackoff, Timers, rotation_for_f_plus_1
+from agentworld_core.consensus.schedule import (
+    SEQUENCER_ATTEMPTS,
+    ProposerSchedule,
+    TimeoutBackoff,
+    Timers,
+    rotation_for_f_plus_1,
+)
 from agentworld_core.consensus.status import HeightView, view_of
 from agentworld_core.consensus.vote_reports import MAX_REPORTED_PROPOSALS, MAX_REPORTED_VOTES, VoteReport
 from agentworld_core.consensus.votes import LateVoteChecker
@@ -80,20 +86,20 @@ class ConsensusEngine:
         self._marked_complete = record is None or record.is_complete
         self._has_marked = False
         self.settings = settings
-        self._proposers = Proposers(leaseless=settings.leaseless)
+        self._proposers = ProposerSchedule(leaseless=settings.leaseless)
         self._timers = Timers()
         self._durable = durable
         self._voting: HeightVoting | None = None
-        self._next = NextHeight()
-        self._decided = LateVoteChecker()
-        self._offers = ProposalEquivocationDetector()
+        self._next_height_buffer = NextHeightBuffer()
+        self._late_vote_checker = LateVoteChecker()
+        self._proposal_checker = ProposalEquivocationDetector()
         self._backoff = TimeoutBackoff(Round(0, 0))
         self._work_pending = False
         # The earliest time to propose at this height, which enforces the block interval.
         self._opens_at_ms = 0
         # A round, and the number of rebroadcasts in it.
-        self._ticks: tuple[Round, int] = (Round(0, 0), 0)
-        self._timed: Moment | None = None  # None while no timer is running
+        self._rebroadcasts: tuple[Round, int] = (Round(0, 0), 0)
+        self._timer_inputs: TimerInputs | None = None  # None while no timer is running
 
     # Read-only state
 
@@ -118,7 +124,7 @@ class ConsensusEngine:
         voting = self._voting
         if voting is None:
             return None
-        return self._proposers.live(voting.round, height=voting.height, directory=voting.directory)
+        return self._proposers.active_proposer(voting.round, height=voting.height, directory=voting.directory)
 
     @property
     def is_follower(self) -> bool:
@@ -151,7 +157,7 @@ class ConsensusEngine:
         voting, term = self._voting, self._proposers.term
         if voting is None or voting.own_id is None or not self._proposers.holds(voting.own_id, term):
             return False
-        if voting.following.left is not None and term <= voting.following.left:
+        if voting.term_catch_up.abandoned_term is not None and term <= voting.term_catch_up.abandoned_term:
             # This validator has left the term of its lease to catch up with a higher one. If it reacquired the lease
             # above its new round, a faulty validator that lured it there could abort every round of the other
             # validators.
@@ -160,9 +166,11 @@ class ConsensusEngine:
             return False
         # A new term aborts all rounds of the current one. The sequencer therefore waits until another proposer's block
         # is decided, or until the round-robin rotation has included an honest proposer.
-        if voting.round.term == voting.first.term and voting.first.attempt >= WRITER_ATTEMPTS:
+        if voting.round.term == voting.first_round.term and voting.first_round.attempt >= SEQUENCER_ATTEMPTS:
             return True
-        return voting.in_progress and voting.round.attempt >= WRITER_ATTEMPTS + rotation_for_f_plus_1(voting.directory)
+        return voting.in_progress and voting.round.attempt >= SEQUENCER_ATTEMPTS + rotation_for_f_plus_1(
+            voting.directory
+        )
 
     def view(self) -> HeightView | None:
         """Return a copy of the voting state for status reports, or None before the first HeightStarted event."""
@@ -185,21 +193,21 @@ class ConsensusEngine:
         voting = self._voting
         if voting is None:
             return None
-        votes = [*self._decided.votes_of(validator_id), *voting.book.votes_of(validator_id)]
-        votes += self._next.votes_of(validator_id)
+        votes = [*self._late_vote_checker.votes_of(validator_id), *voting.book.votes_of(validator_id)]
+        votes += self._next_height_buffer.votes_of(validator_id)
         votes += [item for item in early if isinstance(item, Vote) and item.validator_id == validator_id]
         if head is not None:
-            votes += [vote_in(head, item) for item in head.votes if item.validator_id == validator_id]
-        proposals = self._offers.proposals_of(validator_id)
+            votes += [vote_from_certificate(head, item) for item in head.votes if item.validator_id == validator_id]
+        proposals = self._proposal_checker.proposals_of(validator_id)
         proposals += [item for item in early if isinstance(item, Proposal) and item.proposer_id == validator_id]
         return VoteReport(
             height=voting.height,
             has_voted_before=self.recovery is None or self.recovery.has_voted_before(voting.height),
-            votes=tuple(sorted(votes, key=place_of)[-MAX_REPORTED_VOTES:]),
-            proposals=tuple(sorted(proposals, key=place_of)[-MAX_REPORTED_PROPOSALS:]),
+            votes=tuple(sorted(votes, key=slot_of)[-MAX_REPORTED_VOTES:]),
+            proposals=tuple(sorted(proposals, key=slot_of)[-MAX_REPORTED_PROPOSALS:]),
         )
 
-    def is_news(self, vote: Vote) -> bool:
+    def should_process_vote(self, vote: Vote) -> bool:
         """Return whether a received vote is worth verifying and passing to ``step``.
 
         It is not if the vote is a duplicate, or belongs to a decided height and proves no equivocation. Most votes
@@ -209,8 +217,8 @@ class ConsensusEngine:
         if voting is None or vote.height > voting.height:
             return True
         if vote.height < voting.height:
-            return self._decided.may_prove(vote)
-        return not voting.book.knows(vote)
+            return self._late_vote_checker.proves_equivocation(vote)
+        return not voting.book.contains(vote)
 
     # Inputs
 
@@ -234,7 +242,7 @@ class ConsensusEngine:
             effects.extend(self._dispatch(self._voting, event))
             effects.extend(self._find_equivocation(event))
         if self._voting is not None:
-            self._voting.opened = self._voting.opened or now_ms >= self._opens_at_ms
+            self._voting.interval_elapsed = self._voting.interval_elapsed or now_ms >= self._opens_at_ms
             self._voting.advance()
             effects.extend(self._voting.take_effects())
             busy = self._voting.in_progress
@@ -276,10 +284,10 @@ class ConsensusEngine:
                 # Unknown own votes are expected if the record is known to be incomplete. Otherwise another process may
                 # be using the key, which must be reported.
                 was_complete = recovery.is_complete
-                if recovery.note_heard(event) and was_complete:
+                if recovery.note_from_peer(event) and was_complete:
                     return [OwnVoteHeard(vote)]
             case ProposalReceived(body) if body.proposal.proposer_id == self.settings.validator_id:
-                recovery.note_heard(body.proposal)
+                recovery.note_from_peer(body.proposal)
         return []
 
     def _apply_recovery(self, voting: HeightVoting) -> list[Effect]:
@@ -292,8 +300,8 @@ class ConsensusEngine:
             return []
         recovery.update(voting.height, voting.directory)
         voting.may_sign = recovery.state in (RecoveryState.REPLAYING, RecoveryState.DONE)
-        for heard in recovery.forgotten_at(voting.height):
-            voting.recall(heard)
+        for signed in recovery.forgotten_at(voting.height):
+            voting.add_forgotten(signed)
         # An empty record counts as incomplete even without a marker, but only until the replay stores its first vote.
         needs_marker = recovery.state is RecoveryState.REPLAYING and not self._has_marked
         if recovery.is_complete == self._marked_complete and not needs_marker:
@@ -319,7 +327,7 @@ class ConsensusEngine:
                 voting.on_vote_durable(vote)
             case ProposalDurable(body) if body.proposal.height == voting.height:
                 voting.on_proposal_durable(body)
-            case TimerFired(name) if self._timers.fired(name):
+            case TimerFired(name) if self._timers.note_fired(name):
                 self._handle_timeout(voting, name.split(":")[0])
             case _:
                 pass  # a result for an already decided height, or a canceled timer
@@ -328,16 +336,16 @@ class ConsensusEngine:
     def _find_equivocation(self, event: Event) -> list[Effect]:
         if not isinstance(event, ProposalReceived | ProposalDurable):
             return []
-        proof = self._offers.note(event.body.proposal)
+        proof = self._proposal_checker.note(event.body.proposal)
         return [RecordEvidence(proof)] if proof is not None else []
 
     def _handle_timeout(self, voting: HeightVoting, kind: str) -> None:
         if kind == "pace":
-            voting.opened = True  # the caller's timer may fire slightly before its clock reaches the time
+            voting.interval_elapsed = True  # the caller's timer may fire slightly before its clock reaches the time
         elif kind == "rebroadcast":
-            tick = self._tick(voting)
-            self._ticks = (voting.round, tick + 1)
-            voting.on_rebroadcast(tick)
+            count = self._rebroadcast_count(voting)
+            self._rebroadcasts = (voting.round, count + 1)
+            voting.on_rebroadcast(count)
         else:
             voting.on_timeout(kind)
 
@@ -347,18 +355,18 @@ class ConsensusEngine:
         if self._voting is not None:
             if started.height <= self._voting.height:
                 return []
-            late = self._decided.add(self._voting.height, self._voting.book, started.certificate)
-            effects.extend(RecordEvidence(item) for item in late)
+            proofs = self._late_vote_checker.add(self._voting.height, self._voting.book, started.certificate)
+            effects.extend(RecordEvidence(proof) for proof in proofs)
         self._opens_at_ms = max(now_ms, self._opens_at_ms + (self.settings.block_interval_ms if self._voting else 0))
-        self._ticks = (Round(0, 0), 0)
-        self._offers.forget_below(started.height)
+        self._rebroadcasts = (Round(0, 0), 0)
+        self._proposal_checker.forget_below(started.height)
         voting = HeightVoting(self.settings, started, self._proposers)
-        self._backoff = TimeoutBackoff(voting.first)
+        self._backoff = TimeoutBackoff(voting.first_round)
         voting.on_work(self._work_pending)
         self._durable = self._durable.select(lambda height: height >= started.height)
         voting.restore(self._durable.select(lambda height: height == started.height))
         effects.extend(self._apply_recovery(voting))
-        for event in self._next.take(started.height):
+        for event in self._next_height_buffer.take(started.height):
             if isinstance(event, VoteReceived):
                 voting.on_vote(event)
             else:
@@ -375,72 +383,72 @@ class ConsensusEngine:
         that this node has fallen behind, the result is a RequestSync effect.
         """
         if height < voting.height:
-            proof = self._decided.compare(event.vote) if isinstance(event, VoteReceived) else None
+            proof = self._late_vote_checker.compare(event.vote) if isinstance(event, VoteReceived) else None
             return [] if proof is None else [RecordEvidence(proof)]
         if height == voting.height + 1:
-            self._next.add(event)
-        decided = self._next.note_height(voting.directory, event, own=voting.height)
-        return [RequestSync(decided)] if decided is not None and not voting.decided else []
+            self._next_height_buffer.add(event)
+        decided_height = self._next_height_buffer.note_height(voting.directory, event, current_height=voting.height)
+        return [RequestSync(decided_height)] if decided_height is not None and not voting.decided else []
 
     def _set_timers(self, voting: HeightVoting, now_ms: int, *, busy: bool) -> list[SetTimer | CancelTimer]:
         """Return the effects that start and cancel timers.
 
         No timer runs unless the height is in progress (``busy``).
         """
-        moment = self._moment(voting) if busy else None
-        if moment == self._timed:
+        inputs = self._current_timer_inputs(voting) if busy else None
+        if inputs == self._timer_inputs:
             return []  # the common case: most votes change no timer
-        self._timed = moment
-        return self._timers.want({} if moment is None else self._wanted_timers(moment, now_ms))
+        self._timer_inputs = inputs
+        return self._timers.reconcile({} if inputs is None else self._wanted_timers(inputs, now_ms))
 
-    def _moment(self, voting: HeightVoting) -> Moment:
+    def _current_timer_inputs(self, voting: HeightVoting) -> TimerInputs:
         book, round_ = voting.book, voting.round
-        return Moment(
+        return TimerInputs(
             height=voting.height,
             round=round_,
-            tick=self._tick(voting),
+            rebroadcast_count=self._rebroadcast_count(voting),
             timeouts=self._timers.timeouts,
-            opened=voting.opened,
+            interval_elapsed=voting.interval_elapsed,
             step=voting.step,
-            stands_by=self.recovery_state is RecoveryState.STANDBY,
+            is_standby=self.recovery_state is RecoveryState.STANDBY,
             has_prevotes=book.tally(round_, PREVOTE).weight >= book.quorum,
             has_precommits=book.tally(round_, PRECOMMIT).weight >= book.quorum,
         )
 
-    def _wanted_timers(self, moment: Moment, now_ms: int) -> dict[str, int]:
+    def _wanted_timers(self, inputs: TimerInputs, now_ms: int) -> dict[str, int]:
         """Return the timers that should be running, as a map from timer name to delay in milliseconds.
 
         A name contains the height and usually the round, so a timer of an earlier round never affects the current one.
         """
         wanted: dict[str, int] = {}
-        if not moment.opened:
-            wanted[f"pace:{moment.height}"] = self._opens_at_ms - now_ms
-        round_, timeouts = moment.round, self.settings.timeouts
+        if not inputs.interval_elapsed:
+            wanted[f"pace:{inputs.height}"] = self._opens_at_ms - now_ms
+        round_, timeouts = inputs.round, self.settings.timeouts
         tries = self._backoff.tries(round_)
-        place = f"{moment.height}:{round_.term}.{round_.attempt}"
+        round_key = f"{inputs.height}:{round_.term}.{round_.attempt}"
         # The timeouts of algorithm 1 (see ``height``). The propose timeout (line 21) also runs at the proposer, which
         # may fail to build a block. The prevote timeout (line 34) starts on a quorum of prevotes, and the precommit
         # timeout (line 47) on a quorum of precommits.
-        if moment.step is VotingStep.PROPOSE and moment.opened:
-            wanted[f"propose:{place}"] = timeouts.propose(tries)
-        if moment.step is VotingStep.PREVOTE and moment.has_prevotes:
-            wanted[f"prevote:{place}"] = timeouts.vote(tries)
-        if moment.has_precommits:
-            wanted[f"precommit:{place}"] = timeouts.vote(tries)
-        if moment.opened:
-            wanted[f"stall:{place}"] = 2 * (timeouts.propose(tries) + timeouts.vote(tries))
-        if moment.stands_by:
+        if inputs.step is VotingStep.PROPOSE and inputs.interval_elapsed:
+            wanted[f"propose:{round_key}"] = timeouts.propose(tries)
+        if inputs.step is VotingStep.PREVOTE and inputs.has_prevotes:
+            wanted[f"prevote:{round_key}"] = timeouts.vote(tries)
+        if inputs.has_precommits:
+            wanted[f"precommit:{round_key}"] = timeouts.vote(tries)
+        if inputs.interval_elapsed:
+            wanted[f"stall:{round_key}"] = 2 * (timeouts.propose(tries) + timeouts.vote(tries))
+        if inputs.is_standby:
             # Wait long enough for every member to rebroadcast, because older releases reveal lost votes only that way.
-            wanted[f"standby:{moment.height}"] = timeouts.rebroadcast_longest_ms + 2 * timeouts.vote_ms
-        wanted[f"rebroadcast:{place}:{moment.tick}"] = timeouts.rebroadcast(moment.tick)
+            wanted[f"standby:{inputs.height}"] = timeouts.rebroadcast_longest_ms + 2 * timeouts.vote_ms
+        wanted[f"rebroadcast:{round_key}:{inputs.rebroadcast_count}"] = timeouts.rebroadcast(inputs.rebroadcast_count)
         return wanted
 
-    def _tick(self, voting: HeightVoting) -> int:
-        round_, tick = self._ticks
-        return tick if round_ == voting.round else 0
+    def _rebroadcast_count(self, voting: HeightVoting) -> int:
+        round_, count = self._rebroadcasts
+        return count if round_ == voting.round else 0
 
 
-class Moment(NamedTuple):
+class TimerInputs(NamedTuple):
     """The parts of the engine's state that determine which timers run. Timers are updated only if these change.
 
     ``timeouts`` is the number of timers that have fired. It is included so that a timer that is still needed after it
@@ -449,11 +457,11 @@ class Moment(NamedTuple):
 
     height: int
     round: Round
-    tick: int
+    rebroadcast_count: int
     timeouts: int
-    opened: bool
+    interval_elapsed: bool
     step: VotingStep
-    stands_by: bool
+    is_standby: bool
     has_prevotes: bool
     has_precommits: bool
 
@@ -461,10 +469,10 @@ class Moment(NamedTuple):
 # Validators do not start a height at the same time, so messages for the next height are buffered within these limits.
 
 VOTES_PER_VALIDATOR = 8
-PROPOSALS_KEPT = 16
+MAX_BUFFERED_PROPOSALS = 16
 
 
-class NextHeight:
+class NextHeightBuffer:
     """Buffers verified votes and proposals for the next height, and detects when this node has fallen behind.
 
     It retains the newest few votes and the newest proposal of each validator.
@@ -474,20 +482,20 @@ class NextHeight:
         self._votes: dict[str, list[VoteReceived]] = {}
         self._proposals: dict[str, ProposalReceived] = {}
         self._heights: dict[str, int] = {}
-        self._reported = 0
+        self._reported_height = 0
 
     def add(self, event: VoteReceived | ProposalReceived) -> None:
         """Buffer a vote or proposal. If the buffer is full, it can evict only messages of the same validator."""
         if isinstance(event, VoteReceived):
             if event.vote.validator_id not in self._votes and len(self._votes) >= MAX_MEMBERS:
                 return
-            kept = self._votes.setdefault(event.vote.validator_id, [])
-            if event not in kept:
-                kept.append(event)
-                del kept[:-VOTES_PER_VALIDATOR]
+            buffered = self._votes.setdefault(event.vote.validator_id, [])
+            if event not in buffered:
+                buffered.append(event)
+                del buffered[:-VOTES_PER_VALIDATOR]
             return
         proposer = event.body.proposal.proposer_id
-        if proposer in self._proposals or len(self._proposals) < PROPOSALS_KEPT:
+        if proposer in self._proposals or len(self._proposals) < MAX_BUFFERED_PROPOSALS:
             self._proposals[proposer] = event
 
     def votes_of(self, validator_id: str) -> list[Vote]:
@@ -497,12 +505,14 @@ class NextHeight:
     def take(self, height: int) -> list[VoteReceived | ProposalReceived]:
         """Empty the buffer and return its messages for the given height, proposals first."""
         proposals = [item for item in self._proposals.values() if item.body.proposal.height == height]
-        votes = [item for kept in self._votes.values() for item in kept if item.vote.height == height]
+        votes = [item for buffered in self._votes.values() for item in buffered if item.vote.height == height]
         self._proposals.clear()
         self._votes.clear()
         return [*proposals, *votes]
 
-    def note_height(self, directory: Directory, event: VoteReceived | ProposalReceived, *, own: int) -> int | None:
+    def note_height(
+        self, directory: Directory, event: VoteReceived | ProposalReceived, *, current_height: int
+    ) -> int | None:
         """Record the height of a peer's message, and return a decided height that this node should sync up to.
 
         If validators with f + 1 weight are voting above a height, an honest validator has decided that height. Each
@@ -517,12 +527,14 @@ class NextHeight:
             return None
         self._heights[sender] = max(height, self._heights.get(sender, 0))
         weight = 0
-        for seen, name in sorted(((seen, name) for name, seen in self._heights.items()), reverse=True):
-            weight += weights.get(name, 0)
+        for reached_height, member_id in sorted(
+            ((reached_height, member_id) for member_id, reached_height in self._heights.items()), reverse=True
+        ):
+            weight += weights.get(member_id, 0)
             if weight >= f_plus_1_weight(directory):
-                decided = seen - 1
-                if decided < own or decided <= self._reported:
+                decided_height = reached_height - 1
+                if decided_height < current_height or decided_height <= self._reported_height:
                     return None
-                self._reported = decided
-                return decided
+                self._reported_height = decided_height
+                return decided_height
         return None

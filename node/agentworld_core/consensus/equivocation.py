@@ -11,7 +11,12 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from agentworld_core.codec import Id, Value, encode, encode_value, items_up_to, message
-from agentworld_core.consensus.certificates import round_of, verify_proposal_alone, verify_vote, vote_in
+from agentworld_core.consensus.certificates import (
+    round_of,
+    verify_proposal_signature,
+    verify_vote,
+    vote_from_certificate,
+)
 from agentworld_core.errors import StateMismatch
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import (
@@ -26,7 +31,7 @@ from agentworld_core.messages import (
     Vote,
 )
 
-PER_VALIDATOR = 4
+MAX_PROOFS_PER_VALIDATOR = 4
 """The most proofs stored against one validator. One is enough, and a faulty validator can produce any number."""
 
 MAX_EVIDENCE = 256
@@ -35,7 +40,7 @@ PROPOSING = 0
 """The phase number used for proposals. It sorts before PREVOTE and PRECOMMIT."""
 
 # Height, term, attempt and phase. A validator may sign one message per slot.
-Place = tuple[int, int, int, int]
+Slot = tuple[int, int, int, int]
 
 
 @message(70, "evidence")
@@ -51,7 +56,7 @@ def offender_of(evidence: Equivocation) -> str:
     return _signer(evidence.first)
 
 
-def place_of(signed: Vote | Proposal) -> Place:
+def slot_of(signed: Vote | Proposal) -> Slot:
     """Return the slot of a vote or proposal: (height, term, attempt, phase).
 
     The phase of a proposal is ``PROPOSING``. A validator may sign only one message per slot.
@@ -65,17 +70,17 @@ def phase_name(evidence: Equivocation) -> str:
 
     An unknown phase is returned as its number.
     """
-    phase = place_of(evidence.first)[3]
+    phase = slot_of(evidence.first)[3]
     return {PROPOSING: "proposal", PREVOTE: "prevote", PRECOMMIT: "precommit"}.get(phase, str(phase))
 
 
 def contradicts(first: Vote | Proposal, second: Vote | Proposal) -> bool:
     """Return whether one validator signed both messages for the same slot, but for different blocks."""
-    same = (first.world_id, _signer(first), place_of(first)) == (second.world_id, _signer(second), place_of(second))
+    same = (first.world_id, _signer(first), slot_of(first)) == (second.world_id, _signer(second), slot_of(second))
     return same and type(first) is type(second) and first.block_hash != second.block_hash
 
 
-def evidence_of(first: Vote | Proposal, second: Vote | Proposal) -> Equivocation:
+def build_evidence(first: Vote | Proposal, second: Vote | Proposal) -> Equivocation:
     """Build the proof of equivocation from two conflicting votes or proposals.
 
     The messages are sorted by block hash, so the result does not depend on the order of the arguments.
@@ -85,14 +90,18 @@ def evidence_of(first: Vote | Proposal, second: Vote | Proposal) -> Equivocation
     return Equivocation(first=first, second=second)
 
 
-def evidence_in(first: CommitCertificate, second: CommitCertificate) -> list[Equivocation]:
+def evidence_from_certificates(first: CommitCertificate, second: CommitCertificate) -> list[Equivocation]:
     """Return a proof of equivocation for each validator that signed both commit certificates.
 
     The result is empty unless the certificates are for different blocks in the same height and round.
     """
-    votes = {item.validator_id: vote_in(first, item) for item in first.votes}
-    pairs = [(votes[item.validator_id], vote_in(second, item)) for item in second.votes if item.validator_id in votes]
-    return [evidence_of(*pair) for pair in pairs if contradicts(*pair)]
+    votes = {item.validator_id: vote_from_certificate(first, item) for item in first.votes}
+    pairs = [
+        (votes[item.validator_id], vote_from_certificate(second, item))
+        for item in second.votes
+        if item.validator_id in votes
+    ]
+    return [build_evidence(*pair) for pair in pairs if contradicts(*pair)]
 
 
 def check_equivocation(evidence: Equivocation, directory: Directory) -> None:
@@ -104,10 +113,10 @@ def check_equivocation(evidence: Equivocation, directory: Directory) -> None:
         if isinstance(signed, Vote):
             verify_vote(directory, signed)
         else:
-            verify_proposal_alone(directory, signed)
+            verify_proposal_signature(directory, signed)
     if not contradicts(evidence.first, evidence.second):
         raise StateMismatch("do not contradict each other", field="second", value=evidence.second.block_hash)
-    if evidence != evidence_of(evidence.first, evidence.second):
+    if evidence != build_evidence(evidence.first, evidence.second):
         raise StateMismatch("are not in the order of their block hashes", field="second")
 
 
@@ -121,7 +130,7 @@ class EvidenceSet:
 
     def __init__(self, items: Iterable[Equivocation] = ()):
         self._items: dict[str, Equivocation] = {}
-        self._places: dict[str, dict[Place, None]] = {}
+        self._slots_by_validator: dict[str, dict[Slot, None]] = {}
         for item in items:
             self.add(item)
 
@@ -130,16 +139,16 @@ class EvidenceSet:
 
     def lacks(self, evidence: Equivocation) -> bool:
         """Return whether ``add`` would store the proof: its slot has no proof yet, and the set has room for it."""
-        places = self._places.get(offender_of(evidence), {})
-        room = len(places) < PER_VALIDATOR and len(self._items) < MAX_EVIDENCE
-        return room and place_of(evidence.first) not in places
+        slots = self._slots_by_validator.get(offender_of(evidence), {})
+        has_room = len(slots) < MAX_PROOFS_PER_VALIDATOR and len(self._items) < MAX_EVIDENCE
+        return has_room and slot_of(evidence.first) not in slots
 
     def add(self, evidence: Equivocation) -> bool:
         """Add a verified proof. Return False if its slot already has a proof or the set has no room for it."""
         if not self.lacks(evidence):
             return False
         self._items[evidence_id(evidence)] = evidence
-        self._places.setdefault(offender_of(evidence), {})[place_of(evidence.first)] = None
+        self._slots_by_validator.setdefault(offender_of(evidence), {})[slot_of(evidence.first)] = None
         return True
 
     def get(self, content_hash: str) -> Equivocation | None:
@@ -159,11 +168,13 @@ class EvidenceSet:
         # The digest covers the slots, not the proofs. Three conflicting votes in one slot yield three different proofs,
         # and each node stores the first one that it sees. Once a validator has the maximum number of proofs, nodes may
         # also hold proofs for different slots, so the slots are left out as well.
-        says: list[Value] = [
-            [name, "enough"] if len(places) >= PER_VALIDATOR else [name, *(list(place) for place in sorted(places))]
-            for name, places in sorted(self._places.items())
+        offenses: list[Value] = [
+            [validator_id, "enough"]
+            if len(slots) >= MAX_PROOFS_PER_VALIDATOR
+            else [validator_id, *(list(slot) for slot in sorted(slots))]
+            for validator_id, slots in sorted(self._slots_by_validator.items())
         ]
-        return content_id(encode_value("full" if len(self._items) >= MAX_EVIDENCE else says))
+        return content_id(encode_value("full" if len(self._items) >= MAX_EVIDENCE else offenses))
 
     def as_message(self, world_id: str) -> Evidence:
         """Return the wire message that lists all proofs, sorted by content id."""
@@ -194,17 +205,17 @@ class ProposalEquivocationDetector:
 
         Only the first conflict of each proposer at each height is reported. Return None in all other cases.
         """
-        name, place = proposal.proposer_id, (proposal.height, round_of(proposal))
-        if name not in self._seen and len(self._seen) >= MAX_MEMBERS:
+        proposer_id, position = proposal.proposer_id, (proposal.height, round_of(proposal))
+        if proposer_id not in self._seen and len(self._seen) >= MAX_MEMBERS:
             return None
-        seen = self._seen.setdefault(name, {})
-        first = seen.setdefault(place, proposal)
+        seen = self._seen.setdefault(proposer_id, {})
+        first = seen.setdefault(position, proposal)
         if len(seen) > ROUNDS_PER_PROPOSER:
             del seen[next(iter(seen))]
-        if first.block_hash == proposal.block_hash or (name, proposal.height) in self._reported:
+        if first.block_hash == proposal.block_hash or (proposer_id, proposal.height) in self._reported:
             return None
-        self._reported[name, proposal.height] = None
-        return evidence_of(first, proposal)
+        self._reported[proposer_id, proposal.height] = None
+        return build_evidence(first, proposal)
 
     def proposals_of(self, proposer_id: str) -> list[Proposal]:
         """Return the recorded proposals of a validator."""
@@ -212,8 +223,10 @@ class ProposalEquivocationDetector:
 
     def forget_below(self, height: int) -> None:
         """Drop the proposals and reported conflicts of all heights below ``height``."""
-        for name in list(self._seen):
-            self._seen[name] = {place: item for place, item in self._seen[name].items() if place[0] >= height}
-            if not self._seen[name]:
-                del self._seen[name]
+        for proposer_id in list(self._seen):
+            self._seen[proposer_id] = {
+                position: proposal for position, proposal in self._seen[proposer_id].items() if position[0] >= height
+            }
+            if not self._seen[proposer_id]:
+                del self._seen[proposer_id]
         self._reported = {key: None for key in self._reported if key[1] >= height}

@@ -50,9 +50,9 @@ class Timeouts:
         """
         return min(self.vote_ms + attempt * self.vote_step_ms, self.longest_ms)
 
-    def rebroadcast(self, tick: int) -> int:
+    def rebroadcast(self, previous_rebroadcasts: int) -> int:
         """Return the delay in milliseconds before the next rebroadcast. It doubles with each one, up to a limit."""
-        return int(min(self.rebroadcast_ms * 2 ** min(tick, 16), self.rebroadcast_longest_ms))
+        return int(min(self.rebroadcast_ms * 2 ** min(previous_rebroadcasts, 16), self.rebroadcast_longest_ms))
 
 
 @dataclass(frozen=True, kw_only=True)

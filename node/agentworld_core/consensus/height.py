@@ -17,7 +17,7 @@ from __future__ import annotations
 import enum
 
 from agentworld_core.codec import encode
-from agentworld_core.consensus.certificates import certificate_of, round_of, valid_round
+from agentworld_core.consensus.certificates import build_certificate, round_of, valid_round
 from agentworld_core.consensus.equivocation import PROPOSING
 from agentworld_core.consensus.events import (
     BlockBuilt,
@@ -39,7 +39,7 @@ from agentworld_core.consensus.events import (
     ValidateProposal,
     VoteReceived,
 )
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS, Proposers, rotation_for_f_plus_1
+from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS, ProposerSchedule, rotation_for_f_plus_1
 from agentworld_core.consensus.votes import Proposals, VoteBook
 from agentworld_core.errors import StateMismatch
 from agentworld_core.hashing import content_id
@@ -64,24 +64,28 @@ class HeightVoting:
     ``take_effects``.
     """
 
-    def __init__(self, settings: ConsensusSettings, started: HeightStarted, proposers: Proposers):
+    def __init__(self, settings: ConsensusSettings, started: HeightStarted, proposers: ProposerSchedule):
         self.settings = settings
         self.height = started.height
         self.directory = started.directory
         self.proposers = proposers
-        self.first = proposers.first_round(started.parent_round)
-        own = settings.validator_id
-        self.own_id = own if own is not None and find_member(started.directory, own) is not None else None
+        self.first_round = proposers.first_round(started.parent_round)
+        validator_id = settings.validator_id
+        self.own_id = (
+            validator_id
+            if validator_id is not None and find_member(started.directory, validator_id) is not None
+            else None
+        )
         self.book = VoteBook(started.directory, own_id=self.own_id)
         self.proposals = Proposals()
-        self.round = max(self.first, Round(proposers.term, 0))
-        self.following = TermCatchUp(self.book, self.round.term)
+        self.round = max(self.first_round, Round(proposers.term, 0))
+        self.term_catch_up = TermCatchUp(self.book, self.round.term)
         self.step = VotingStep.PROPOSE
         self.locked: LockedValue | None = None
         self.valid: LockedValue | None = None
         self.decided = False
         # Whether the block interval has passed. This node does not propose before that.
-        self.opened = False
+        self.interval_elapsed = False
         self.work_pending = False
         self.own = OwnVotes()
         self.forgotten = ForgottenVotes()
@@ -92,7 +96,7 @@ class HeightVoting:
         # Whether a block is valid, by block hash. Blocks that have not been executed yet have no entry.
         self.verdicts: dict[str, bool] = {}
         self._validating: dict[str, None] = {}
-        self._asked_sync = False
+        self._sync_requested = False
         self._effects: list[Effect] = []
 
     @property
@@ -110,14 +114,14 @@ class HeightVoting:
             return False
         if self.locked is not None or self.valid is not None or self.proposals.seen:
             return True
-        if self.book.others_weight() >= self.book.honest:
+        if self.book.others_weight() >= self.book.f_plus_1:
             return True
         return self.work_pending
 
     def may_propose(self) -> bool:
         """Return whether this node is the proposer of the current round, as far as it knows."""
-        whose = self.proposers.live(self.round, height=self.height, directory=self.directory)
-        return self.own_id is not None and whose == self.own_id
+        proposer_id = self.proposers.active_proposer(self.round, height=self.height, directory=self.directory)
+        return self.own_id is not None and proposer_id == self.own_id
 
     def take_effects(self) -> list[Effect]:
         """Return and clear the effects produced since the last call. The caller must perform them in order."""
@@ -131,11 +135,11 @@ class HeightVoting:
 
         Raises StateMismatch if a precommit for a block was stored without its lock.
         """
-        reached = [round_of(vote) for vote in durable.votes]
-        reached += [round_of(body.proposal) for body in durable.proposals]
-        self.round = max([self.round, *reached])
+        stored_rounds = [round_of(vote) for vote in durable.votes]
+        stored_rounds += [round_of(body.proposal) for body in durable.proposals]
+        self.round = max([self.round, *stored_rounds])
         for lock in durable.locks:
-            self.proposals.keep(lock.body)
+            self.proposals.store_block(lock.body)
             self.verdicts[lock.block_hash] = True
             for vote in lock.polka:
                 self.book.add(vote, current=self.round)
@@ -147,19 +151,19 @@ class HeightVoting:
             self._note_own_vote(vote)
             # A precommit for a block implies a lock in its round (lines 38 to 40). Without the lock, this validator
             # could prevote another block, which would violate safety.
-            held = self.locked.round if self.locked is not None else Round(-1, 0)
-            if vote.phase == PRECOMMIT and vote.block_hash is not None and round_of(vote) > held:
+            locked_round = self.locked.round if self.locked is not None else Round(-1, 0)
+            if vote.phase == PRECOMMIT and vote.block_hash is not None and round_of(vote) > locked_round:
                 raise StateMismatch("a stored precommit lacks its lock", field="locks", value=vote.block_hash)
         self.step = self.own.step(self.round)
 
-    def recall(self, heard: VoteReceived | Proposal) -> None:
+    def add_forgotten(self, signed: VoteReceived | Proposal) -> None:
         """Record an own vote or proposal that the disk has lost and a peer has reported, so it is never
         contradicted.
         """
-        if isinstance(heard, Proposal):
-            self.forgotten.note_proposal(heard)
-        elif self._in_scope(heard.vote) and self.book.counts(heard.vote):
-            self.forgotten.note_vote(heard)
+        if isinstance(signed, Proposal):
+            self.forgotten.note_proposal(signed)
+        elif self._in_scope(signed.vote) and self.book.is_eligible(signed.vote):
+            self.forgotten.note_vote(signed)
 
     def on_lease(self) -> None:
         """Handle a change of the sequencer lease. A higher term starts a new round."""
@@ -184,27 +188,27 @@ class HeightVoting:
         """
         body, proposal = event.body, event.body.proposal
         round_, block_hash = round_of(proposal), proposal.block_hash
-        if self.decided or not self._in_scope(proposal) or body.block.term < self.first.term:
+        if self.decided or not self._in_scope(proposal) or body.block.term < self.first_round.term:
             return
         # If an honest validator has voted for the block, a quorum may decide it in any round. We then need the block to
         # commit it, even if this proposal is for a past round.
-        if self.book.is_backed(block_hash):
-            self.proposals.keep(body)
+        if self.book.has_honest_vote(block_hash):
+            self.proposals.store_block(body)
         if round_ < self.round or event.revoked:
             return
-        owner = self.proposers.proposer_of(round_, height=self.height, directory=self.directory)
-        if round_ == self.round and owner == proposal.proposer_id:
+        expected_proposer = self.proposers.proposer_of(round_, height=self.height, directory=self.directory)
+        if round_ == self.round and expected_proposer == proposal.proposer_id:
             self.proposals.accept(body)
-        elif round_ > self.round or owner is None or self._has_honest_prevote(body):
-            self.proposals.wait(body)
+        elif round_ > self.round or expected_proposer is None or self._has_honest_prevote(body):
+            self.proposals.add_waiting(body)
 
     def on_vote(self, event: VoteReceived) -> None:
         """Count a verified vote for this height, and report it if it is an equivocation or an unknown own vote."""
         vote = event.vote
-        if not self._in_scope(vote) or not self.book.counts(vote):
+        if not self._in_scope(vote) or not self.book.is_eligible(vote):
             return
         is_own = vote.validator_id == self.own_id and (round_of(vote), vote.phase) not in self.forgotten.votes
-        if is_own and self.own.note_heard(vote, self.round):
+        if is_own and self.own.note_from_peer(vote, self.round):
             self._effects.append(OwnVoteHeard(vote))
         evidence = self.book.add(vote, current=self.round, revoked=event.revoked)
         if evidence is not None:
@@ -250,7 +254,7 @@ class HeightVoting:
             # Lines 65 to 67: no block got a quorum of precommits in time, so start the next round. Not in the paper: if
             # the rotation has included an honest proposer and still got no quorum, the other validators may be in a
             # higher term, so try to join that term instead.
-            tried = self.round.attempt + 1 - WRITER_ATTEMPTS
+            tried = self.round.attempt + 1 - SEQUENCER_ATTEMPTS
             if tried <= 0 or tried % rotation_for_f_plus_1(self.directory) or not self._join_higher_term():
                 self._start_round(Round(self.round.term, self.round.attempt + 1))
         elif kind == "stall" and self.book.tally(self.round, PRECOMMIT).weight < self.book.quorum:
@@ -258,10 +262,10 @@ class HeightVoting:
             # and then no round gets the quorum of precommits that line 47 requires for leaving it.
             self._join_higher_term()
 
-    def on_rebroadcast(self, tick: int) -> None:
+    def on_rebroadcast(self, previous_rebroadcasts: int) -> None:
         """Resend the messages of this undecided height, which other validators may have missed."""
-        self._asked_sync = False
-        self._effects.extend(what_to_repeat(self, tick))
+        self._sync_requested = False
+        self._effects.extend(rebroadcast_effects(self, previous_rebroadcasts))
 
     def advance(self) -> None:
         """Apply the voting rules until none of them changes the state, or the height is decided."""
@@ -275,14 +279,14 @@ class HeightVoting:
     def _decide(self) -> bool:
         # Lines 49 to 51: a quorum of precommits for a block in any round decides the height. The block need not be
         # validated here, because the quorum includes an honest validator, which precommits valid blocks only.
-        for round_, block_hash in self.book.agreed(PRECOMMIT):
+        for round_, block_hash in self.book.quorum_blocks(PRECOMMIT):
             body = self.proposals.block(block_hash)
             if body is None:
-                if not self._asked_sync:
-                    self._asked_sync = True
+                if not self._sync_requested:
+                    self._sync_requested = True
                     self._effects.append(RequestSync(self.height))
                 continue
-            certificate = certificate_of(self.book.tally(round_, PRECOMMIT).deciding_votes(block_hash))
+            certificate = build_certificate(self.book.tally(round_, PRECOMMIT).deciding_votes(block_hash))
             self.decided = True
             self._effects.append(Commit(body, certificate))
             return True
@@ -302,9 +306,9 @@ class HeightVoting:
         # term only after its proposal, or never. Prevotes with f + 1 weight then confirm the proposer instead.
         if self.proposals.accepted(self.round) is not None:
             return False
-        owner = self.proposers.proposer_of(self.round, height=self.height, directory=self.directory)
+        expected_proposer = self.proposers.proposer_of(self.round, height=self.height, directory=self.directory)
         for body in self.proposals.waiting(self.round):
-            if body.proposal.proposer_id == owner or self._has_honest_prevote(body):
+            if body.proposal.proposer_id == expected_proposer or self._has_honest_prevote(body):
                 self.proposals.accept(body)
                 return True
         return False
@@ -312,7 +316,7 @@ class HeightVoting:
     def _update_valid(self) -> bool:
         # Lines 36, 42 and 43: the valid value is the latest block with a polka. This validator proposes it again on its
         # next turn, because other validators may be locked on it.
-        for round_, block_hash in reversed(self.book.agreed(PREVOTE)):
+        for round_, block_hash in reversed(self.book.quorum_blocks(PREVOTE)):
             if round_ > self.round or (self.valid is not None and round_ <= self.valid.round):
                 continue
             body = self.proposals.block(block_hash)
@@ -331,15 +335,15 @@ class HeightVoting:
 
     def _propose(self) -> None:
         # Lines 14 to 19: propose the valid value if there is one, otherwise a new block. An idle world needs no block.
-        if self.round in self.own.proposed or not self.opened or not self.may_propose():
+        if self.round in self.own.proposed or not self.interval_elapsed or not self.may_propose():
             return
         if self.forgotten.covers(self.round, PROPOSING):
             return
         if self.valid is not None:
             body = self.valid.body
-            self._propose_block((body.block, body.batch), self.valid.block_hash, since=self.valid.round)
-        elif self._built is not None and (made := self._built.made) is not None:
-            self._propose_block(made, content_id(encode(made[0])), since=None)
+            self._propose_block((body.block, body.batch), self.valid.block_hash, polka_round=self.valid.round)
+        elif self._built is not None and (block_and_batch := self._built.made) is not None:
+            self._propose_block(block_and_batch, content_id(encode(block_and_batch[0])), polka_round=None)
         elif not self._build_requested and (self.work_pending or self.proposals.seen):
             self._build_requested, self._built = True, None
             self._effects.append(BuildBlock(self.height, self.round))
@@ -348,17 +352,17 @@ class HeightVoting:
         body = self.proposals.accepted(self.round)
         if body is None:
             return False
-        block_hash, since = body.proposal.block_hash, valid_round(body.proposal)
+        block_hash, polka_round = body.proposal.block_hash, valid_round(body.proposal)
         # Line 28: before voting on a proposal that names a valid round, this node must see that round's polka itself.
-        if since is not None and not self.book.has_polka(since, block_hash):
+        if polka_round is not None and not self.book.has_polka(polka_round, block_hash):
             return False
         # Lines 22 to 33: prevote the block if the lock allows it and it is valid, otherwise nil.
-        if not self._lock_allows(block_hash, since):
+        if not self._lock_allows(block_hash, polka_round):
             self._vote(PREVOTE, None)
             return True
-        if not self._forgotten_lock_allows(block_hash, since):
+        if not self._forgotten_lock_allows(block_hash, polka_round):
             return False
-        verdict = self._validity(body)
+        verdict = self._check_validity(body)
         if verdict is None:
             return False
         self._vote(PREVOTE, block_hash if verdict else None)
@@ -367,12 +371,12 @@ class HeightVoting:
     def _precommit(self) -> bool:
         prevotes = self.book.tally(self.round, PREVOTE)
         # Lines 44 to 46: on a quorum of prevotes for nil, precommit nil. An existing lock is retained.
-        if prevotes.proven(None) >= self.book.quorum:
+        if prevotes.weight_with_revoked(None) >= self.book.quorum:
             self._vote(PRECOMMIT, None)
             return True
         block_hash = prevotes.block_with(self.book.quorum)
         body = self.proposals.block(block_hash) if block_hash is not None else None
-        if body is None or not self._validity(body):
+        if body is None or not self._check_validity(body):
             return False
         # Lines 36 to 43: on a quorum of prevotes for a valid block, lock on it and precommit it.
         self.locked = self.valid = self._locked_value(self.round, body)
@@ -383,7 +387,7 @@ class HeightVoting:
 
     def _join_higher_term(self) -> bool:
         """Move to a higher term in which another member has voted. Return whether this validator has moved."""
-        term = self.following.next_term(self.round.term)
+        term = self.term_catch_up.next_term(self.round.term)
         if term is not None:
             self._start_round(Round(term, 0))
         return term is not None
@@ -395,8 +399,12 @@ class HeightVoting:
         self.step = self.own.step(round_)
         self._build_requested, self._built = False, None
         self.book.prune(round_)
-        self.proposals.prune(round_, needed=self._is_needed)
-        self.verdicts = {key: good for key, good in self.verdicts.items() if self.proposals.block(key) is not None}
+        self.proposals.prune(round_, needed=self._is_block_needed)
+        self.verdicts = {
+            block_hash: is_valid
+            for block_hash, is_valid in self.verdicts.items()
+            if self.proposals.block(block_hash) is not None
+        }
         self.own.prune(round_)
 
     def _vote(self, phase: int, block_hash: str | None) -> None:
@@ -409,10 +417,10 @@ class HeightVoting:
         self.step = VotingStep.PREVOTE if phase == PREVOTE else VotingStep.PRECOMMIT
         if self.own_id is None or (self.round, phase) in self.own.votes:
             return
-        if (earlier := self.forgotten.votes.get((self.round, phase))) is not None:
-            self.own.note_vote(earlier.vote)
-            self.book.add(earlier.vote, current=self.round, revoked=earlier.revoked)
-            self._effects.append(BroadcastVote(earlier.vote))
+        if (forgotten_vote := self.forgotten.votes.get((self.round, phase))) is not None:
+            self.own.note_vote(forgotten_vote.vote)
+            self.book.add(forgotten_vote.vote, current=self.round, revoked=forgotten_vote.revoked)
+            self._effects.append(BroadcastVote(forgotten_vote.vote))
             return
         if self.forgotten.covers(self.round, phase):
             # The other validators may need this vote to leave the round. It must be nil, because a vote for a block
@@ -431,7 +439,7 @@ class HeightVoting:
         lock = self.locked if phase == PRECOMMIT and block_hash is not None else None
         self._effects.append(PersistVote(vote, lock))
 
-    def _validity(self, body: ProposalBody) -> bool | None:
+    def _check_validity(self, body: ProposalBody) -> bool | None:
         """Return whether the proposed block is valid. If that is not known yet, request validation and return None."""
         block_hash = body.proposal.block_hash
         verdict = self.verdicts.get(block_hash)
@@ -440,14 +448,14 @@ class HeightVoting:
             self._effects.append(ValidateProposal(body))
         return verdict
 
-    def _lock_allows(self, block_hash: str, since: Round | None) -> bool:
+    def _lock_allows(self, block_hash: str, polka_round: Round | None) -> bool:
         # Lines 23 and 29. A polka for another block, in the round of the lock or later, proves that the locked block
         # was not decided, so it is safe to vote against the lock.
         if self.locked is None or self.locked.block_hash == block_hash:
             return True
-        return since is not None and self.locked.round <= since
+        return polka_round is not None and self.locked.round <= polka_round
 
-    def _forgotten_lock_allows(self, block_hash: str, since: Round | None) -> bool:
+    def _forgotten_lock_allows(self, block_hash: str, polka_round: Round | None) -> bool:
         """Return whether the lock implied by a lost precommit allows this validator to prevote the block.
 
         The prevotes that would prove this lock to other validators were lost with the disk. If no other node has them,
@@ -457,33 +465,35 @@ class HeightVoting:
         precommit = self.forgotten.last_block_precommit()
         if precommit is None or precommit.block_hash == block_hash or self.round <= round_of(precommit):
             return True
-        later_polkas = [since, None if self.locked is None else self.locked.round]
+        later_polkas = [polka_round, None if self.locked is None else self.locked.round]
         if any(round_ is not None and round_ >= round_of(precommit) for round_ in later_polkas):
             return True
         others_weight = sum(member.weight for member in self.directory.members if member.member_id != self.own_id)
-        if others_weight < self.book.honest:
+        if others_weight < self.book.f_plus_1:
             return True  # this validator is a quorum by itself, and the block was lost with its disk
-        return self.book.tally(self.round, PREVOTE).weight_of(block_hash) >= self.book.honest
+        return self.book.tally(self.round, PREVOTE).weight_of(block_hash) >= self.book.f_plus_1
 
     def _locked_value(self, round_: Round, body: ProposalBody) -> LockedValue:
         return LockedValue(round_, body, self.book.tally(round_, PREVOTE).votes(body.proposal.block_hash))
 
-    def _propose_block(self, made: tuple[WorldBlock, ActionBatch], hash_: str, *, since: Round | None) -> None:
+    def _propose_block(
+        self, block_and_batch: tuple[WorldBlock, ActionBatch], block_hash: str, *, polka_round: Round | None
+    ) -> None:
         body = draft_proposal(
             self.directory,
-            made,
-            block_hash=hash_,
+            block_and_batch,
+            block_hash=block_hash,
             round_=self.round,
-            since=since,
+            polka_round=polka_round,
             proposer_id=self.own_id or "",
         )
-        self.verdicts[hash_] = True
+        self.verdicts[block_hash] = True
         self.own.proposed[self.round] = None
         self._effects.append(PersistProposal(body))
         # Lines 22 and 28 for the proposer itself. It prevotes immediately, so that the vote shares a disk write and a
         # network message with the proposal.
-        if self._lock_allows(hash_, since) and self._forgotten_lock_allows(hash_, since):
-            self._vote(PREVOTE, hash_)
+        if self._lock_allows(block_hash, polka_round) and self._forgotten_lock_allows(block_hash, polka_round):
+            self._vote(PREVOTE, block_hash)
 
     def _note_own_vote(self, vote: Vote) -> None:
         self.own.note_vote(vote)
@@ -500,7 +510,7 @@ class HeightVoting:
             return False
         if self.settings.leaseless:
             return message.term == 0
-        return message.term >= self.first.term
+        return message.term >= self.first_round.term
 
     def _has_honest_prevote(self, body: ProposalBody) -> bool:
         """Return whether validators with f + 1 weight have prevoted the proposal in its round.
@@ -508,16 +518,16 @@ class HeightVoting:
         At least one of them is honest, and has therefore confirmed that the proposer was entitled to propose.
         """
         prevotes = self.book.tally(round_of(body.proposal), PREVOTE)
-        return prevotes.weight_of(body.proposal.block_hash) >= self.book.honest
+        return prevotes.weight_of(body.proposal.block_hash) >= self.book.f_plus_1
 
-    def _is_needed(self, block_hash: str) -> bool:
-        held = [value.block_hash for value in (self.locked, self.valid) if value is not None]
-        return block_hash in held or self.book.is_backed(block_hash)
+    def _is_block_needed(self, block_hash: str) -> bool:
+        own_hashes = [value.block_hash for value in (self.locked, self.valid) if value is not None]
+        return block_hash in own_hashes or self.book.has_honest_vote(block_hash)
 
 
 # This validator's own votes and proposals at one height. Tracking them prevents equivocation.
 
-OWN_VOTES_KEPT = 64
+MAX_OWN_VOTES = 64
 
 
 class VotingStep(enum.IntEnum):
@@ -530,12 +540,12 @@ class VotingStep(enum.IntEnum):
 
 def check_owner(durable: DurableVotes, validator_id: str) -> None:
     """Raise StateMismatch unless the given validator signed all votes and proposals that were loaded from disk."""
-    signers = {vote.validator_id for vote in durable.votes} | {item.proposal.proposer_id for item in durable.proposals}
-    if strangers := sorted(signers - {validator_id}):
+    signers = {vote.validator_id for vote in durable.votes} | {body.proposal.proposer_id for body in durable.proposals}
+    if other_signers := sorted(signers - {validator_id}):
         raise StateMismatch(
             f"the log holds votes of another validator, and this one is {validator_id}",
             field="validator_id",
-            value=strangers[0],
+            value=other_signers[0],
             remedy="give each validator a data folder of its own",
         )
 
@@ -554,7 +564,7 @@ class OwnVotes:
         """Record an own vote, unless its round and phase already have one."""
         self.votes.setdefault((round_of(vote), vote.phase), vote.block_hash)
 
-    def note_heard(self, vote: Vote, current: Round) -> bool:
+    def note_from_peer(self, vote: Vote, current: Round) -> bool:
         """Record an own vote that a peer has sent, and return whether it was added.
 
         The vote is ignored if it is already known, belongs to a round before ``current``, or exceeds the size limit.
@@ -562,7 +572,7 @@ class OwnVotes:
         # An unknown own vote has been lost by the disk. It is still binding, because a different vote in the same slot
         # would be equivocation. The number is bounded, because a thief with the key can sign any number of votes.
         is_new = round_of(vote) >= current and (round_of(vote), vote.phase) not in self.votes
-        if is_new and len(self.votes) < OWN_VOTES_KEPT:
+        if is_new and len(self.votes) < MAX_OWN_VOTES:
             self.note_vote(vote)
             return True
         return False
@@ -575,8 +585,8 @@ class OwnVotes:
 
     def prune(self, current: Round) -> None:
         """Drop the votes and proposals of all rounds before ``current``."""
-        self.proposed = {past: None for past in self.proposed if past >= current}
-        self.votes = {place: value for place, value in self.votes.items() if place[0] >= current}
+        self.proposed = {round_: None for round_ in self.proposed if round_ >= current}
+        self.votes = {slot: block_hash for slot, block_hash in self.votes.items() if slot[0] >= current}
 
 
 class ForgottenVotes:
@@ -584,21 +594,21 @@ class ForgottenVotes:
 
     def __init__(self) -> None:
         self.votes: dict[tuple[Round, int], VoteReceived] = {}
-        self._last = (Round(-1, 0), PROPOSING)
+        self._last_slot = (Round(-1, 0), PROPOSING)
 
     def note_vote(self, event: VoteReceived) -> None:
         """Record a lost vote, unless its round and phase already have one."""
-        place = (round_of(event.vote), event.vote.phase)
-        self.votes.setdefault(place, event)
-        self._last = max(self._last, place)
+        slot = (round_of(event.vote), event.vote.phase)
+        self.votes.setdefault(slot, event)
+        self._last_slot = max(self._last_slot, slot)
 
     def note_proposal(self, proposal: Proposal) -> None:
         """Record that this validator had reached the round of a lost proposal."""
-        self._last = max(self._last, (round_of(proposal), PROPOSING))
+        self._last_slot = max(self._last_slot, (round_of(proposal), PROPOSING))
 
     def covers(self, round_: Round, phase: int) -> bool:
         """Return whether this validator had already reached this phase of the round before it lost its votes."""
-        return (round_, phase) <= self._last
+        return (round_, phase) <= self._last_slot
 
     def last_block_precommit(self) -> Vote | None:
         """Return the latest lost precommit for a block (not nil), or None. The validator was locked on that block."""
@@ -630,25 +640,25 @@ def draft_vote(
 
 def draft_proposal(
     directory: Directory,
-    made: tuple[WorldBlock, ActionBatch],
+    block_and_batch: tuple[WorldBlock, ActionBatch],
     *,
     block_hash: str,
     round_: Round,
-    since: Round | None,
+    polka_round: Round | None,
     proposer_id: str,
 ) -> ProposalBody:
     """Build a proposal of a block, with an empty key id and signature.
 
     ``polka_round`` is the earlier round in which a quorum prevoted the block, or None for a new block.
     """
-    block, batch = made
+    block, batch = block_and_batch
     proposal = Proposal(
         world_id=directory.world_id,
         height=block.height,
         term=round_.term,
         attempt=round_.attempt,
-        valid_term=since.term if since is not None else None,
-        valid_attempt=since.attempt if since is not None else None,
+        valid_term=polka_round.term if polka_round is not None else None,
+        valid_attempt=polka_round.attempt if polka_round is not None else None,
         block_hash=block_hash,
         directory_epoch=directory.epoch,
         proposer_id=proposer_id,
@@ -663,7 +673,7 @@ def draft_proposal(
 # Rounds never decrease, so a validator that has voted in a higher term stays there, even if the lease record has since
 # been lost or edited. Without catch-up, its vote would be missing until the lease reaches that term.
 
-TERM_STEP = 1024
+MAX_TERM_JUMP = 1024
 """The most terms by which catch-up may exceed the highest term of an honest peer, or the height's initial term.
 
 Without this limit, a faulty validator could lure a partitioned one to terms that the others never reach, and exhaust
@@ -677,26 +687,26 @@ class TermCatchUp:
     It cycles through the members that have voted in higher terms, so a faulty member controls only some of the choices.
     """
 
-    def __init__(self, book: VoteBook, begun_in: int):
+    def __init__(self, book: VoteBook, initial_term: int):
         """Create the state for one height. ``initial_term`` is the term in which this node started that height."""
         self._book = book
-        self._begun_in = begun_in
-        self._times = 0
-        self.left: int | None = None
+        self._initial_term = initial_term
+        self._choice_count = 0
+        self.abandoned_term: int | None = None
         """The latest term that this validator has left in order to catch up, or None."""
 
     def next_term(self, term: int) -> int | None:
         """Return the term to join after ``term``, or None if no member is known to be in a reachable higher term."""
-        beyond = self._book.terms_beyond(term)
-        if not beyond:
+        higher_terms = self._book.terms_above(term)
+        if not higher_terms:
             return None
-        self._times += 1
-        limit = max(self._begun_in, self._book.term_of_others()) + TERM_STEP
-        followed = min(beyond[self._times % len(beyond)], limit)
-        if followed <= term:
+        self._choice_count += 1
+        limit = max(self._initial_term, self._book.term_of_others()) + MAX_TERM_JUMP
+        target_term = min(higher_terms[self._choice_count % len(higher_terms)], limit)
+        if target_term <= term:
             return None
-        self.left = term
-        return followed
+        self.abandoned_term = term
+        return target_term
 
 
 # Rebroadcast while a height is undecided, because gossip may lose any message.
@@ -707,21 +717,21 @@ class TermCatchUp:
 # 28).
 
 
-def what_to_repeat(voting: HeightVoting, tick: int) -> list[Effect]:
+def rebroadcast_effects(voting: HeightVoting, previous_rebroadcasts: int) -> list[Effect]:
     """Return the effects that resend the proposals and votes of an undecided height.
 
     They cover the current round, the last finished round, and the valid value with its polka. Of those two rounds, the
     first rebroadcast resends only this validator's own messages. Later ones also relay the messages of other
     validators.
     """
-    left = voting.book.last_exit(voting.round)
-    rounds = [voting.round] if left is None else [left, voting.round]
+    finished_round = voting.book.last_finished_round(voting.round)
+    rounds = [voting.round] if finished_round is None else [finished_round, voting.round]
     votes: list[Vote] = []
     for round_ in rounds:
-        votes.extend(_votes_of(voting, round_, own_only=tick == 0))
+        votes.extend(_votes_of(voting, round_, own_only=previous_rebroadcasts == 0))
     effects: list[Effect] = []
     proposal = voting.proposals.accepted(voting.round)
-    if proposal is not None and (tick > 0 or proposal.proposal.proposer_id == voting.own_id):
+    if proposal is not None and (previous_rebroadcasts > 0 or proposal.proposal.proposer_id == voting.own_id):
         effects.append(BroadcastProposal(proposal))
     if voting.valid is not None:
         votes.extend(voting.valid.polka)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import enum
 
-from agentworld_core.consensus.equivocation import Place, place_of
+from agentworld_core.consensus.equivocation import Slot, slot_of
 from agentworld_core.consensus.events import DurableVotes, VoteReceived, VoteRecord, VoteReportReceived
 from agentworld_core.membership.directory import f_plus_1_weight, find_member, quorum_weight, total_weight
 from agentworld_core.messages import Directory, Member, Proposal, Vote
@@ -47,14 +47,14 @@ class VoteRecovery:
         self._first_height = record.first_height
         stored: list[Vote | Proposal] = [*durable.votes, *(body.proposal for body in durable.proposals)]
         # ``durable`` omits the committed heights. If the record ends at one of these, it covers that height entirely.
-        last_stored = max(map(place_of, stored), default=_before(record.last_height + 1))
+        last_stored = max(map(slot_of, stored), default=_slot_before(record.last_height + 1))
         # A validator signs in slot order, so the record is missing exactly the messages after this slot.
-        self._last_place = max(last_stored, _before(record.recovered_at))
+        self._last_slot = max(last_stored, _slot_before(record.recovered_at))
         # The exception is a height whose replay was interrupted: it has repeated reported votes without storing them.
         self._replayed_height = None if record.is_complete else last_stored[0]
-        self._stored_places = set(map(place_of, stored))
+        self._stored_slots = set(map(slot_of, stored))
         self._reports: dict[str, VoteReportReceived] = {}
-        self._forgotten: dict[Place, VoteReceived | Proposal] = {}
+        self._forgotten: dict[Slot, VoteReceived | Proposal] = {}
         self.is_complete = record.is_complete
         """True while the record on disk is assumed to hold every vote that could still be contradicted."""
         # The engine sets these flags: the peers have had time to report; an administrator has waived the missing
@@ -73,37 +73,37 @@ class VoteRecovery:
     def note_stored(self, signed: Vote | Proposal) -> None:
         """Record a message that this process has signed and stored, so that it is never mistaken for a lost one."""
         self._first_height = self._first_height or signed.height
-        self._last_place = max(self._last_place, place_of(signed))
+        self._last_slot = max(self._last_slot, slot_of(signed))
         if signed.height == self._replayed_height:
-            self._stored_places.add(place_of(signed))
+            self._stored_slots.add(slot_of(signed))
 
     def note_report(self, event: VoteReportReceived) -> None:
         """Record a peer's verified report of this validator's votes and proposals."""
         self._reports[event.peer_id] = event
         for vote in event.report.votes:
-            self.note_heard(VoteReceived(vote, vote.key_id in event.revoked_key_ids))
+            self.note_from_peer(VoteReceived(vote, vote.key_id in event.revoked_key_ids))
         for proposal in event.report.proposals:
-            self.note_heard(proposal)
+            self.note_from_peer(proposal)
 
-    def note_heard(self, heard: VoteReceived | Proposal) -> bool:
+    def note_from_peer(self, signed: VoteReceived | Proposal) -> bool:
         """Record an own vote or proposal that a peer has sent, and return whether it is missing from the disk.
 
         A missing message marks the vote record as incomplete.
         """
-        place = place_of(heard.vote if isinstance(heard, VoteReceived) else heard)
-        is_gap = place[0] == self._replayed_height and place not in self._stored_places
-        if place <= self._last_place and not is_gap:
+        slot = slot_of(signed.vote if isinstance(signed, VoteReceived) else signed)
+        is_gap = slot[0] == self._replayed_height and slot not in self._stored_slots
+        if slot <= self._last_slot and not is_gap:
             return False
         self.is_complete = False
         if len(self._forgotten) < MAX_FORGOTTEN:
-            self._forgotten.setdefault(place, heard)
+            self._forgotten.setdefault(slot, signed)
         return True
 
     def forgotten_at(self, height: int) -> list[VoteReceived | Proposal]:
         """Return this validator's votes and proposals at a height that peers have reported but its disk does not
         have.
         """
-        return [heard for place, heard in self._forgotten.items() if place[0] == height]
+        return [signed for slot, signed in self._forgotten.items() if slot[0] == height]
 
     def update(self, height: int, directory: Directory) -> None:
         """Recompute ``state`` (whether the validator may sign) and ``missing`` for the height being decided."""
@@ -150,7 +150,7 @@ class VoteRecovery:
 
         This covers the lost messages that peers have reported, and the heights for which older peers cannot report.
         """
-        heights = [place[0] for place in self._forgotten]
+        heights = [slot[0] for slot in self._forgotten]
         heights += [answer.report.height + 1 for answer in self._unsupported_answers()]
         return max(heights, default=0)
 
@@ -166,7 +166,7 @@ class VoteRecovery:
         return own is not None and total_weight(directory) - own.weight < quorum_weight(directory)
 
 
-def _before(height: int) -> Place:
+def _slot_before(height: int) -> Slot:
     """Return a slot that sorts after all messages of lower heights and before all messages of this height."""
     return (height, -1, 0, 0)
 

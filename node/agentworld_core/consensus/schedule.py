@@ -14,35 +14,35 @@ from agentworld_core.consensus.events import CancelTimer, SetTimer
 from agentworld_core.membership.directory import quorum_weight, total_weight
 from agentworld_core.messages import Directory, Round
 
-WRITER_ATTEMPTS = 3
+SEQUENCER_ATTEMPTS = 3
 """The number of attempts per term in which the sequencer proposes. After that, the members propose round-robin."""
 _TERMS_KEPT = 8
 
 
-class Proposers:
+class ProposerSchedule:
     """Determines the proposer of each round, from the observed lease holders and the order of the members."""
 
     def __init__(self, *, leaseless: bool):
         self.leaseless = leaseless
-        self._owners: dict[int, str] = {}
+        self._sequencer_by_term: dict[int, str] = {}
         self.term = 0
         """The highest lease term seen so far, or 0."""
-        self._live_writer: str | None = None
+        self._current_sequencer: str | None = None
 
-    def observe(self, term: int, writer: str | None) -> None:
+    def observe(self, term: int, holder: str | None) -> None:
         """Record the holder of the lease in a term, or None if the lease is released or has expired.
 
         An observation of an older term does not change the current sequencer.
         """
         if self.leaseless:
             return
-        if writer is not None:
-            self._owners[term] = writer
-            while len(self._owners) > _TERMS_KEPT:
-                del self._owners[min(self._owners)]
+        if holder is not None:
+            self._sequencer_by_term[term] = holder
+            while len(self._sequencer_by_term) > _TERMS_KEPT:
+                del self._sequencer_by_term[min(self._sequencer_by_term)]
         if term >= self.term:
             self.term = term
-            self._live_writer = writer
+            self._current_sequencer = holder
 
     def proposer_of(self, round_: Round, *, height: int, directory: Directory) -> str | None:
         """Return the id of the validator whose proposals are valid in a round, or None if this node does not know
@@ -52,20 +52,20 @@ class Proposers:
         if self.rotates(round_):
             members = directory.members
             return members[(height + round_.attempt) % len(members)].member_id
-        return self._owners.get(round_.term)
+        return self._sequencer_by_term.get(round_.term)
 
-    def live(self, round_: Round, *, height: int, directory: Directory) -> str | None:
+    def active_proposer(self, round_: Round, *, height: int, directory: Directory) -> str | None:
         """Return the id of the validator that may propose in a round right now, or None.
 
         Unlike ``proposer_of``, this excludes a sequencer whose lease is released, expired or superseded.
         """
         if self.rotates(round_):
             return self.proposer_of(round_, height=height, directory=directory)
-        return self._live_writer if round_.term == self.term else None
+        return self._current_sequencer if round_.term == self.term else None
 
     def rotates(self, round_: Round) -> bool:
         """Return whether the proposer of a round is chosen round-robin instead of being the sequencer."""
-        return self.leaseless or round_.attempt >= WRITER_ATTEMPTS
+        return self.leaseless or round_.attempt >= SEQUENCER_ATTEMPTS
 
     def first_round(self, parent: Round) -> Round:
         """Return the lowest round of a height, given the round in which its parent block was built.
@@ -75,11 +75,11 @@ class Proposers:
         """
         if self.leaseless:
             return Round(0, 0)
-        return Round(parent.term, WRITER_ATTEMPTS if self.rotates(parent) else 0)
+        return Round(parent.term, SEQUENCER_ATTEMPTS if self.rotates(parent) else 0)
 
     def holds(self, validator_id: str, term: int) -> bool:
         """Return whether the validator currently holds the lease in this term, as far as this node knows."""
-        return not self.leaseless and (self.term, self._live_writer) == (term, validator_id)
+        return not self.leaseless and (self.term, self._current_sequencer) == (term, validator_id)
 
 
 def rotation_for_f_plus_1(directory: Directory) -> int:
@@ -88,9 +88,9 @@ def rotation_for_f_plus_1(directory: Directory) -> int:
     That is the greatest number of members that can be faulty, plus one.
     """
     # In the worst case the lightest members are faulty, because the tolerated weight then covers the most members.
-    spare = total_weight(directory) - quorum_weight(directory)
+    tolerated_weight = total_weight(directory) - quorum_weight(directory)
     weights = itertools.accumulate(sorted(member.weight for member in directory.members))
-    return sum(1 for weight in weights if weight <= spare) + 1
+    return sum(1 for weight in weights if weight <= tolerated_weight) + 1
 
 
 # Timers and timeout backoff
@@ -104,7 +104,7 @@ class Timers:
         self.timeouts = 0
         """The number of timers that have fired."""
 
-    def want(self, wanted: Mapping[str, int]) -> list[SetTimer | CancelTimer]:
+    def reconcile(self, wanted: Mapping[str, int]) -> list[SetTimer | CancelTimer]:
         """Return the effects that leave exactly the ``wanted`` timers running (name to delay in milliseconds).
 
         A timer that is already running is not restarted.
@@ -119,7 +119,7 @@ class Timers:
                 effects.append(SetTimer(name, delay_ms))
         return effects
 
-    def fired(self, name: str) -> bool:
+    def note_fired(self, name: str) -> bool:
         """Record that a timer has fired. Return False if it was not running, in which case the event is stale."""
         if name not in self._running:
             return False
@@ -138,7 +138,7 @@ class TimeoutBackoff:
     def __init__(self, first: Round) -> None:
         """Start counting at ``first``, the lowest round of the height."""
         self._first = first
-        self._earlier = 0
+        self._attempts_in_past_terms = 0
         self._round = first
         self._busy = False
 
@@ -148,9 +148,13 @@ class TimeoutBackoff:
         The attempts of a past term are counted only if the height was in progress when that term ended.
         """
         if round_.term != self._round.term and self._busy:
-            self._earlier = self.tries(self._round) + 1
+            self._attempts_in_past_terms = self.tries(self._round) + 1
         self._round, self._busy = round_, busy
 
     def tries(self, round_: Round) -> int:
         """Return the number of attempts at this height that preceded the given round."""
-        return self._earlier + round_.attempt - (self._first.attempt if round_.term == self._first.term else 0)
+        return (
+            self._attempts_in_past_terms
+            + round_.attempt
+            - (self._first.attempt if round_.term == self._first.term else 0)
+        )

@@ -55,7 +55,7 @@ class HeightView:
     open: bool
     decided: bool
     # The hash of a block that a quorum has precommitted, but that this node does not have yet.
-    unknown_decided: str | None
+    missing_decided_block: str | None
     # Whether the members propose round-robin, because the world has no lease or the sequencer's attempts have failed.
     in_turn: bool
     # The proposer of the round, if known.
@@ -65,7 +65,7 @@ class HeightView:
     # The hash of the block that is proposed in the round.
     proposal: str | None
     # Whether this node found the proposed block valid. None until it has executed the block.
-    found_right: bool | None
+    proposal_valid: bool | None
     ballots: tuple[Ballot, ...]
     quorum: int
     total: int
@@ -97,14 +97,14 @@ def view_of(voting: HeightVoting) -> HeightView:
         own_id=voting.own_id,
         step=voting.step.name.lower() if voting.is_validator else "",
         active=_is_active(voting),
-        open=voting.opened,
+        open=voting.interval_elapsed,
         decided=voting.decided,
-        unknown_decided=_unknown_decided(voting),
+        missing_decided_block=_missing_decided_block(voting),
         in_turn=voting.proposers.rotates(voting.round),
         proposer=voting.proposers.proposer_of(voting.round, height=height, directory=directory),
-        may_propose=voting.proposers.live(voting.round, height=height, directory=directory),
+        may_propose=voting.proposers.active_proposer(voting.round, height=height, directory=directory),
         proposal=block_hash,
-        found_right=None if block_hash is None else voting.verdicts.get(block_hash),
+        proposal_valid=None if block_hash is None else voting.verdicts.get(block_hash),
         ballots=_ballots(voting),
         quorum=voting.book.quorum,
         total=total_weight(directory),
@@ -115,15 +115,22 @@ def view_of(voting: HeightVoting) -> HeightView:
 
 def _is_active(voting: HeightVoting) -> bool:
     """Return whether the height needs a decision. Unlike ``in_progress``, this also works on non-validators."""
-    begun = voting.proposals.seen or voting.book.others_weight() >= voting.book.honest
-    return not voting.decided and (voting.in_progress or voting.work_pending or begun)
+    voting_started = voting.proposals.seen or voting.book.others_weight() >= voting.book.f_plus_1
+    return not voting.decided and (voting.in_progress or voting.work_pending or voting_started)
 
 
-def _unknown_decided(voting: HeightVoting) -> str | None:
+def _missing_decided_block(voting: HeightVoting) -> str | None:
     """Return the hash of a block that a quorum has precommitted but this node does not have, or None."""
     if voting.decided:
         return None
-    return next((found for _, found in voting.book.agreed(PRECOMMIT) if voting.proposals.block(found) is None), None)
+    return next(
+        (
+            block_hash
+            for _, block_hash in voting.book.quorum_blocks(PRECOMMIT)
+            if voting.proposals.block(block_hash) is None
+        ),
+        None,
+    )
 
 
 def _ballots(voting: HeightVoting) -> tuple[Ballot, ...]:
@@ -134,7 +141,7 @@ def _ballots(voting: HeightVoting) -> tuple[Ballot, ...]:
             weight=member.weight,
             prevote=prevotes.first_of(member.member_id),
             precommit=precommits.first_of(member.member_id),
-            heard=voting.book.has_heard(member.member_id),
+            heard=voting.book.has_voted(member.member_id),
         )
         for member in voting.directory.members
     )
@@ -236,9 +243,9 @@ class ProgressVerdict:
 
 def verdict(snapshot: ConsensusSnapshot) -> ProgressVerdict:
     """Diagnose why the world is or is not committing blocks, from the point of view of one node."""
-    state, message = _reason(snapshot)
-    always = (NODE_FAILED, STORAGE_FULL, STORAGE_LOCKED)
-    stalled = state in always or (state != IDLE and snapshot.waited_ms >= STALLED_MS)
+    state, message = _diagnose(snapshot)
+    always_stalled = (NODE_FAILED, STORAGE_FULL, STORAGE_LOCKED)
+    stalled = state in always_stalled or (state != IDLE and snapshot.waited_ms >= STALLED_MS)
     return ProgressVerdict(state=state, message=message, stalled=stalled)
 
 
@@ -250,22 +257,22 @@ def world_verdict(reports: Iterable[tuple[int, str, ProgressVerdict]]) -> Progre
     then has their most frequent state, with the message of the first such node by name, so it does not depend on the
     order of the reports.
     """
-    given = sorted(reports, key=lambda report: report[1])
-    top = max((height for height, _, _ in given), default=0)
-    leading = [item for height, _, item in given if height == top]
+    by_name = sorted(reports, key=lambda report: report[1])
+    top_height = max((height for height, _, _ in by_name), default=0)
+    leading = [diagnosis for height, _, diagnosis in by_name if height == top_height]
     if not leading:
         return None
-    stalled = [item for item in leading if item.stalled]
+    stalled = [diagnosis for diagnosis in leading if diagnosis.stalled]
     if len(stalled) * 2 > len(leading):
-        state = Counter(item.state for item in stalled).most_common(1)[0][0]
-        return next(item for item in stalled if item.state == state)
-    going = [item for item in leading if not item.stalled]
-    if all(item.state in (IDLE, STARTING, CATCHING_UP) for item in going):
-        return next((item for item in going if item.state == IDLE), going[0])
+        state = Counter(diagnosis.state for diagnosis in stalled).most_common(1)[0][0]
+        return next(diagnosis for diagnosis in stalled if diagnosis.state == state)
+    not_stalled = [diagnosis for diagnosis in leading if not diagnosis.stalled]
+    if all(diagnosis.state in (IDLE, STARTING, CATCHING_UP) for diagnosis in not_stalled):
+        return next((diagnosis for diagnosis in not_stalled if diagnosis.state == IDLE), not_stalled[0])
     return ProgressVerdict(state=MOVING, message="blocks are being decided")
 
 
-def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
+def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     """Return the state and the message of the most important cause. Each ``_diagnose_*`` step may return None."""
     view = snapshot.view
     if snapshot.failure is not None:
@@ -278,81 +285,81 @@ def _reason(snapshot: ConsensusSnapshot) -> tuple[str, str]:
         return STARTING, "this node is starting"
     if view.decided:
         return COMMITTING, f"height {view.height} is decided and is being written"
-    if view.unknown_decided is not None:
+    if view.missing_decided_block is not None:
         return FETCHING_BLOCK, f"height {view.height} is decided; this node fetches its block"
     if not view.active:
         return IDLE, "paused: go on with `agentworld time run`" if snapshot.paused else "idle: no actions wait"
     return (
-        _quorum(snapshot, view)
-        or _revocations(snapshot)
-        or _abstention(snapshot)
-        or _clocks(snapshot)
-        or _writer(snapshot, view)
-        or _round(view)
+        _diagnose_quorum(snapshot, view)
+        or _diagnose_revocations(snapshot)
+        or _diagnose_abstention(snapshot)
+        or _diagnose_clocks(snapshot)
+        or _diagnose_proposer(snapshot, view)
+        or _diagnose_votes(view)
     )
 
 
-def _quorum(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
-    known = [item for item in view.ballots if item.heard or item.validator_id in snapshot.connected]
-    weight = sum(item.weight for item in known)
+def _diagnose_quorum(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
+    reachable = [ballot for ballot in view.ballots if ballot.heard or ballot.validator_id in snapshot.connected]
+    weight = sum(ballot.weight for ballot in reachable)
     if weight >= view.quorum:
         return None
-    missing = _names([item.validator_id for item in view.ballots if item not in known])
+    missing = _format_names([ballot.validator_id for ballot in view.ballots if ballot not in reachable])
     if view.is_uniform():
         return NO_QUORUM, f"{weight} of {view.total} validators are in touch and {view.quorum} are needed: no {missing}"
     return NO_QUORUM, f"weight {weight} of {view.total} is in touch and {view.quorum} is needed: no {missing}"
 
 
-def _revocations(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
+def _diagnose_revocations(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.revocations_synced:
         return None
     return COMPARING, "this node compares its revocations with a quorum of the members before it votes"
 
 
-def _abstention(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
+def _diagnose_abstention(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.abstention is None:
         return None
     return RECOVERING_VOTES, f"this node does not vote yet: {snapshot.abstention}"
 
 
-def _clocks(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
+def _diagnose_clocks(snapshot: ConsensusSnapshot) -> tuple[str, str] | None:
     if snapshot.ahead is None:
         return None
-    says = (
+    message = (
         f"the block of {snapshot.ahead} is ahead of this node's clock; see that the clocks of the validators are right"
     )
-    return CLOCKS_DIFFER, says
+    return CLOCKS_DIFFER, message
 
 
-def _writer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
+def _diagnose_proposer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[str, str] | None:
     """Explain why the current round has no proposal yet. Return None if it has one."""
     if view.proposal is not None:
         return None
     lease = snapshot.lease
     if view.in_turn and not snapshot.leaseless:
-        return _turns(lease)
-    if lease is not None and not snapshot.leaseless and (trouble := _lease(lease, view)):
-        return trouble
-    whose = view.may_propose or (None if lease is None else lease.holder)
-    if whose is not None and whose != view.own_id and whose not in snapshot.connected:
-        return WRITER_AWAY, f"{whose} has the turn to propose and is not in touch with this node"
+        return _diagnose_rotation(lease)
+    if lease is not None and not snapshot.leaseless and (problem := _diagnose_lease(lease, view)):
+        return problem
+    proposer_id = view.may_propose or (None if lease is None else lease.holder)
+    if proposer_id is not None and proposer_id != view.own_id and proposer_id not in snapshot.connected:
+        return WRITER_AWAY, f"{proposer_id} has the turn to propose and is not in touch with this node"
     if not view.open:
         return PACING, "the next block waits for the block interval to pass"
-    if whose is not None and whose == view.own_id:
+    if proposer_id is not None and proposer_id == view.own_id:
         if view.step in ("prevote", "precommit"):
             return NO_PROPOSAL, "this node had no block in time; the next attempt follows"
         return BUILDING, "this node builds the next block"
-    return NO_PROPOSAL, f"waits for the proposal of {whose or 'the writer'}"
+    return NO_PROPOSAL, f"waits for the proposal of {proposer_id or 'the writer'}"
 
 
-def _turns(lease: LeaseObservation | None) -> tuple[str, str]:
+def _diagnose_rotation(lease: LeaseObservation | None) -> tuple[str, str]:
     state, cause = NO_PROPOSAL, "nothing came of the writer's attempts"
     if lease is not None:
-        state, cause = _no_holder(lease) or (state, cause)
+        state, cause = _diagnose_missing_holder(lease) or (state, cause)
     return state, f"{cause}; the validators propose in turn"
 
 
-def _no_holder(lease: LeaseObservation) -> tuple[str, str] | None:
+def _diagnose_missing_holder(lease: LeaseObservation) -> tuple[str, str] | None:
     if not lease.answers:
         return LEASE_UNREACHABLE, "the store of the writer lease does not answer this node"
     if lease.holder is None:
@@ -360,46 +367,46 @@ def _no_holder(lease: LeaseObservation) -> tuple[str, str] | None:
     return None
 
 
-def _lease(lease: LeaseObservation, view: HeightView) -> tuple[str, str] | None:
-    if trouble := _no_holder(lease):
-        return trouble
-    if lease.holder not in [item.validator_id for item in view.ballots]:
-        says = f"the writer lease names {lease.holder}, which is no validator; one takes it once it has expired"
-        return UNKNOWN_WRITER, says
+def _diagnose_lease(lease: LeaseObservation, view: HeightView) -> tuple[str, str] | None:
+    if problem := _diagnose_missing_holder(lease):
+        return problem
+    if lease.holder not in [ballot.validator_id for ballot in view.ballots]:
+        message = f"the writer lease names {lease.holder}, which is no validator; one takes it once it has expired"
+        return UNKNOWN_WRITER, message
     return None
 
 
-def _round(view: HeightView) -> tuple[str, str]:
+def _diagnose_votes(view: HeightView) -> tuple[str, str]:
     """Explain which step the voting on the current proposal is waiting for."""
-    prevotes, precommits = (_agreed(view, phase) for phase in (PREVOTE, PRECOMMIT))
-    if view.found_right is False:
+    prevotes, precommits = (_weight_for_proposal(view, phase) for phase in (PREVOTE, PRECOMMIT))
+    if view.proposal_valid is False:
         return BLOCK_REFUSED, f"this node found the block of {view.proposer or 'the writer'} wrong and votes for none"
     if precommits == view.quorum:
         return COMMITTING, f"height {view.height} is decided and is being written"
     if prevotes < view.quorum:
         if view.weight(PREVOTE) >= view.quorum:
             return SPLIT_VOTES, "the validators have voted for different blocks (prevotes); the next attempt follows"
-        if view.found_right is None and view.own_id in view.missing(PREVOTE):
+        if view.proposal_valid is None and view.own_id in view.missing(PREVOTE):
             return JUDGING, f"this node executes the block of {view.proposer or 'the writer'}"
-        return PREVOTES, _waits(view, PREVOTE, "votes of the first phase (prevotes)")
+        return PREVOTES, _describe_missing_votes(view, PREVOTE, "votes of the first phase (prevotes)")
     if view.weight(PRECOMMIT) >= view.quorum:
         return SPLIT_VOTES, "the validators have voted for different blocks (precommits); the next attempt follows"
-    return PRECOMMITS, _waits(view, PRECOMMIT, "votes of the second phase (precommits)")
+    return PRECOMMITS, _describe_missing_votes(view, PRECOMMIT, "votes of the second phase (precommits)")
 
 
-def _agreed(view: HeightView, phase: int) -> int:
+def _weight_for_proposal(view: HeightView, phase: int) -> int:
     """Return the weight of the votes for the current proposal in a phase, capped at the quorum."""
     votes = [(ballot.weight, ballot.vote(phase)) for ballot in view.ballots]
     weight = sum(weight for weight, vote in votes if vote is not None and vote.block_hash == view.proposal)
     return min(weight, view.quorum)
 
 
-def _waits(view: HeightView, phase: int, what: str) -> str:
-    lacking = view.quorum - view.weight(phase)
+def _describe_missing_votes(view: HeightView, phase: int, description: str) -> str:
+    missing_weight = view.quorum - view.weight(phase)
     unit = "" if view.is_uniform() else "weight "
-    return f"waits for {unit}{lacking} more of {view.quorum} {what}: {_names(view.missing(phase))} missing"
+    return f"waits for {unit}{missing_weight} more of {view.quorum} {description}: {_format_names(view.missing(phase))} missing"
 
 
-def _names(names: list[str], *, limit: int = 8) -> str:
+def _format_names(names: list[str], *, limit: int = 8) -> str:
     more = f" and {len(names) - limit} more" if len(names) > limit else ""
     return ", ".join(names[:limit]) + more

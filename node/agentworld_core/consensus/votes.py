@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from agentworld_core.consensus.certificates import round_of, vote_in
-from agentworld_core.consensus.equivocation import evidence_of
+from agentworld_core.consensus.certificates import round_of, vote_from_certificate
+from agentworld_core.consensus.equivocation import build_evidence
 from agentworld_core.membership.directory import f_plus_1_weight, quorum_weight
 from agentworld_core.messages import (
     PRECOMMIT,
@@ -32,7 +32,7 @@ class VoteBook:
 
     def __init__(self, directory: Directory, *, own_id: str | None):
         self.quorum = quorum_weight(directory)
-        self.honest = f_plus_1_weight(directory)
+        self.f_plus_1 = f_plus_1_weight(directory)
         self._weights = {member.member_id: member.weight for member in directory.members}
         self._keys = {(member.member_id, key.key_id) for member in directory.members for key in member.keys}
         self._own_id = own_id
@@ -42,20 +42,20 @@ class VoteBook:
         # The validators for which evidence of equivocation has already been returned.
         self._reported: set[str] = set()
         # The result of ``latest_honest_round``. It is wrapped in a tuple, because None is a valid result.
-        self._latest: tuple[Round | None] | None = None
+        self._honest_round_cache: tuple[Round | None] | None = None
         # For each phase, the rounds in which a block has a quorum, with the hash of that block.
-        self._agreed: dict[int, dict[Round, str]] = {PREVOTE: {}, PRECOMMIT: {}}
+        self._quorum_blocks: dict[int, dict[Round, str]] = {PREVOTE: {}, PRECOMMIT: {}}
 
-    def knows(self, vote: Vote) -> bool:
+    def contains(self, vote: Vote) -> bool:
         """Return whether this vote has already been counted."""
         return self.tally(round_of(vote), vote.phase).has(vote.block_hash, vote.validator_id)
 
-    def may_prove(self, vote: Vote) -> bool:
+    def proves_equivocation(self, vote: Vote) -> bool:
         """Return whether the vote conflicts with a counted vote of a validator that has not been reported yet."""
         first = self.tally(round_of(vote), vote.phase).first_of(vote.validator_id)
         return first is not None and first.block_hash != vote.block_hash and vote.validator_id not in self._reported
 
-    def counts(self, vote: Vote) -> bool:
+    def is_eligible(self, vote: Vote) -> bool:
         """Return whether the vote has a valid phase, and names a validator and key that the directory lists."""
         return vote.phase in (PREVOTE, PRECOMMIT) and (vote.validator_id, vote.key_id) in self._keys
 
@@ -71,17 +71,17 @@ class VoteBook:
             return None
         tally = self._tallies.setdefault((round_, vote.phase), Tally())
         first = tally.first_of(vote.validator_id)
-        new = tally.add(vote, self._weights[vote.validator_id], revoked=revoked)
-        if new and vote.block_hash is not None and self._is_agreed(tally, vote.phase, vote.block_hash):
-            self._agreed[vote.phase].setdefault(round_, vote.block_hash)
+        is_new = tally.add(vote, self._weights[vote.validator_id], revoked=revoked)
+        if is_new and vote.block_hash is not None and self._has_quorum(tally, vote.phase, vote.block_hash):
+            self._quorum_blocks[vote.phase].setdefault(round_, vote.block_hash)
         rounds = self._rounds.setdefault(vote.validator_id, {})
         if round_ not in rounds:
             rounds[round_] = None
-            self._latest = None
+            self._honest_round_cache = None
         if first is None or first.block_hash == vote.block_hash or vote.validator_id in self._reported:
             return None
         self._reported.add(vote.validator_id)
-        return evidence_of(first, vote)
+        return build_evidence(first, vote)
 
     def tally(self, round_: Round, phase: int) -> Tally:
         """Return the tally of one phase of a round, which may be empty. The caller must not modify it."""
@@ -89,21 +89,21 @@ class VoteBook:
 
     def has_polka(self, round_: Round, block_hash: str) -> bool:
         """Return whether a quorum prevoted the block in the round, including votes under revoked keys."""
-        return self.tally(round_, PREVOTE).proven(block_hash) >= self.quorum
+        return self.tally(round_, PREVOTE).weight_with_revoked(block_hash) >= self.quorum
 
-    def agreed(self, phase: int) -> list[tuple[Round, str]]:
+    def quorum_blocks(self, phase: int) -> list[tuple[Round, str]]:
         """Return (round, block hash) for each round in which one block has a quorum in this phase, oldest first."""
-        return sorted(self._agreed[phase].items())
+        return sorted(self._quorum_blocks[phase].items())
 
-    def is_backed(self, block_hash: str) -> bool:
+    def has_honest_vote(self, block_hash: str) -> bool:
         """Return whether the block has votes with f + 1 weight in some round and phase, and thus an honest vote."""
-        return any(tally.proven(block_hash) >= self.honest for tally in self._tallies.values())
+        return any(tally.weight_with_revoked(block_hash) >= self.f_plus_1 for tally in self._tallies.values())
 
     def others_weight(self) -> int:
         """Return the total weight of the other validators that have voted at this height."""
-        return sum(self._weights[name] for name in self._rounds if name != self._own_id)
+        return sum(self._weights[validator_id] for validator_id in self._rounds if validator_id != self._own_id)
 
-    def has_heard(self, validator_id: str) -> bool:
+    def has_voted(self, validator_id: str) -> bool:
         """Return whether any vote of the validator has been received at this height."""
         return validator_id in self._rounds
 
@@ -112,26 +112,28 @@ class VoteBook:
         first_votes = (tally.first_of(validator_id) for tally in self._tallies.values())
         return [vote for vote in first_votes if vote is not None]
 
-    def terms_beyond(self, term: int) -> list[int]:
+    def terms_above(self, term: int) -> list[int]:
         """Return the highest term of each member that has voted above ``term``, ordered by member id."""
-        latest = [max(self._rounds[name]).term for name in sorted(self._rounds) if self._rounds[name]]
-        return [found for found in latest if found > term]
+        highest_terms = [
+            max(self._rounds[validator_id]).term for validator_id in sorted(self._rounds) if self._rounds[validator_id]
+        ]
+        return [highest for highest in highest_terms if highest > term]
 
     def term_of_others(self) -> int:
         """Return the highest term that other validators with f + 1 weight have reached, or 0.
 
         At least one of them is honest, so faulty validators cannot inflate the result.
         """
-        reached = self._reached_by(self.honest, without=self._own_id)
+        reached = self._reached_by(self.f_plus_1, without=self._own_id)
         return 0 if reached is None else reached.term
 
     def latest_honest_round(self) -> Round | None:
         """Return the highest round that validators with f + 1 weight, and thus an honest one, have reached, or None."""
-        if self._latest is None:
-            self._latest = (self._reached_by(self.honest),)
-        return self._latest[0]
+        if self._honest_round_cache is None:
+            self._honest_round_cache = (self._reached_by(self.f_plus_1),)
+        return self._honest_round_cache[0]
 
-    def last_exit(self, before: Round) -> Round | None:
+    def last_finished_round(self, before: Round) -> Round | None:
         """Return the latest round before ``before`` in which a quorum precommitted (a block or nil), or None.
 
         These precommits allow a validator that is still in that round to leave it.
@@ -146,37 +148,47 @@ class VoteBook:
     def prune(self, current: Round) -> None:
         """Drop the votes of rounds before ``current``, except the latest few and the latest few with a block quorum."""
         past = sorted({round_ for round_, _ in self._tallies if round_ < current}, reverse=True)
-        agreed = [round_ for round_ in past if any(round_ in found for found in self._agreed.values())]
-        kept = {*past[:PAST_ROUNDS_KEPT], *agreed[:PAST_ROUNDS_KEPT]}
+        quorum_rounds = [
+            round_
+            for round_ in past
+            if any(round_ in blocks_by_round for blocks_by_round in self._quorum_blocks.values())
+        ]
+        retained = {*past[:PAST_ROUNDS_KEPT], *quorum_rounds[:PAST_ROUNDS_KEPT]}
         for round_ in past:
-            if round_ not in kept:
-                for phase, found in self._agreed.items():
+            if round_ not in retained:
+                for phase, blocks_by_round in self._quorum_blocks.items():
                     self._tallies.pop((round_, phase), None)
-                    found.pop(round_, None)
-        self._latest = None
+                    blocks_by_round.pop(round_, None)
+        self._honest_round_cache = None
         for rounds in self._rounds.values():
-            for round_ in [item for item in rounds if item < current and item not in kept]:
+            for round_ in [
+                voted_round for voted_round in rounds if voted_round < current and voted_round not in retained
+            ]:
                 # A validator's last remaining round is retained, because it counts toward skipping rounds.
                 if len(rounds) > 1:
                     del rounds[round_]
 
     def _reached_by(self, needed: int, *, without: str | None = None) -> Round | None:
         """Return the highest round that validators with a total weight of ``needed`` have reached, or None."""
-        known = [(max(rounds), name) for name, rounds in self._rounds.items() if rounds and name != without]
-        latest = sorted(known, reverse=True)
+        highest_rounds = [
+            (max(rounds), validator_id)
+            for validator_id, rounds in self._rounds.items()
+            if rounds and validator_id != without
+        ]
+        latest = sorted(highest_rounds, reverse=True)
         weight = 0
-        for round_, name in latest:
-            weight += self._weights[name]
+        for round_, validator_id in latest:
+            weight += self._weights[validator_id]
             if weight >= needed:
                 return round_
         return None
 
-    def _is_agreed(self, tally: Tally, phase: int, block_hash: str) -> bool:
+    def _has_quorum(self, tally: Tally, phase: int, block_hash: str) -> bool:
         """Return whether the block has a quorum.
 
         Votes under revoked keys count for prevotes, but not for precommits.
         """
-        weight = tally.proven(block_hash) if phase == PREVOTE else tally.weight_of(block_hash)
+        weight = tally.weight_with_revoked(block_hash) if phase == PREVOTE else tally.weight_of(block_hash)
         return weight >= self.quorum
 
     def _make_room(self, validator_id: str, round_: Round, current: Round) -> bool:
@@ -184,24 +196,24 @@ class VoteBook:
 
         This bounds the memory per validator. Its highest future rounds and its first received past rounds are retained.
         """
-        known = self._rounds.get(validator_id, {})
-        if round_ in known or round_ == current:
+        voted_rounds = self._rounds.get(validator_id, {})
+        if round_ in voted_rounds or round_ == current:
             return True
         if round_ < current:
-            return sum(1 for item in known if item < current) < PAST_ROUNDS_PER_VALIDATOR
-        future = [item for item in known if item > current]
+            return sum(1 for voted_round in voted_rounds if voted_round < current) < PAST_ROUNDS_PER_VALIDATOR
+        future = [voted_round for voted_round in voted_rounds if voted_round > current]
         if len(future) < FUTURE_ROUNDS_PER_VALIDATOR:
             return True
         lowest = min(future)
         if round_ < lowest:
             return False
-        del known[lowest]
-        for phase, found in self._agreed.items():
+        del voted_rounds[lowest]
+        for phase, blocks_by_round in self._quorum_blocks.items():
             tally = self._tallies.get((lowest, phase))
             if tally is not None:
                 tally.remove(validator_id, self._weights[validator_id])
-                if lowest in found and not self._is_agreed(tally, phase, found[lowest]):
-                    del found[lowest]
+                if lowest in blocks_by_round and not self._has_quorum(tally, phase, blocks_by_round[lowest]):
+                    del blocks_by_round[lowest]
         return True
 
 
@@ -216,7 +228,7 @@ class Tally:
     def __init__(self) -> None:
         self._by_value: dict[str | None, dict[str, Vote]] = {}
         self._revoked: dict[str | None, dict[str, int]] = {}
-        self._proven: dict[str | None, int] = {}
+        self._weight_by_value: dict[str | None, int] = {}
         self._first: dict[str, Vote] = {}
         self.weight = 0
 
@@ -240,10 +252,10 @@ class Tally:
         if vote.validator_id not in self._first:
             self._first[vote.validator_id] = vote
             self.weight += weight
-        elif voters is None and self._values_of(vote.validator_id) > 1:
+        elif voters is None and self._count_values_of(vote.validator_id) > 1:
             return False
         self._by_value.setdefault(vote.block_hash, {})[vote.validator_id] = vote
-        self._proven[vote.block_hash] = self._proven.get(vote.block_hash, 0) + weight
+        self._weight_by_value[vote.block_hash] = self._weight_by_value.get(vote.block_hash, 0) + weight
         if revoked:
             self._revoked.setdefault(vote.block_hash, {})[vote.validator_id] = weight
         return True
@@ -255,22 +267,22 @@ class Tally:
         self.weight -= weight
         for value in list(self._by_value):
             if self._by_value[value].pop(validator_id, None) is not None:
-                self._proven[value] -= weight
+                self._weight_by_value[value] -= weight
                 self._revoked.get(value, {}).pop(validator_id, None)
             if not self._by_value[value]:
-                del self._by_value[value], self._proven[value]
+                del self._by_value[value], self._weight_by_value[value]
 
     def weight_of(self, value: str | None) -> int:
         """Return the weight of the votes for a block hash (None for nil), excluding votes under revoked keys."""
-        return self.proven(value) - sum(self._revoked.get(value, {}).values())
+        return self.weight_with_revoked(value) - sum(self._revoked.get(value, {}).values())
 
-    def proven(self, value: str | None) -> int:
+    def weight_with_revoked(self, value: str | None) -> int:
         """Return the weight of the votes for a block hash (None for nil), including votes under revoked keys."""
-        return self._proven.get(value, 0)
+        return self._weight_by_value.get(value, 0)
 
     def block_with(self, weight: int) -> str | None:
         """Return the hash of a block whose votes have at least this weight, or None. Revoked keys are not counted."""
-        for value in self._proven:
+        for value in self._weight_by_value:
             if value is not None and self.weight_of(value) >= weight:
                 return value
         return None
@@ -290,7 +302,7 @@ class Tally:
         for voters in self._by_value.values():
             yield from voters.values()
 
-    def _values_of(self, validator_id: str) -> int:
+    def _count_values_of(self, validator_id: str) -> int:
         return sum(1 for voters in self._by_value.values() if validator_id in voters)
 
 
@@ -320,18 +332,18 @@ class Proposals:
         """Make this the proposal to vote on in its round, unless the round already has one, and store its block."""
         self.seen = True
         self._accepted.setdefault(round_of(body.proposal), body)
-        self.keep(body)
+        self.store_block(body)
 
-    def keep(self, body: ProposalBody) -> None:
+    def store_block(self, body: ProposalBody) -> None:
         """Store the proposed block for lookup by hash, without accepting the proposal."""
         self._blocks.setdefault(body.proposal.block_hash, body)
 
-    def wait(self, body: ProposalBody) -> None:
+    def add_waiting(self, body: ProposalBody) -> None:
         """Hold a proposal that cannot be accepted yet. Only the newest few of each proposer are retained."""
-        kept = self._waiting.setdefault(body.proposal.proposer_id, [])
-        if body not in kept:
-            kept.append(body)
-            del kept[:-WAITING_PER_PROPOSER]
+        waiting = self._waiting.setdefault(body.proposal.proposer_id, [])
+        if body not in waiting:
+            waiting.append(body)
+            del waiting[:-WAITING_PER_PROPOSER]
 
     def accepted(self, round_: Round) -> ProposalBody | None:
         """Return the proposal that was accepted for voting in the round, or None."""
@@ -359,17 +371,21 @@ class Proposals:
         past = sorted((round_ for round_ in self._accepted if round_ < current), reverse=True)
         for round_ in past[ROUNDS_KEPT:]:
             del self._accepted[round_]
-        held = {body.proposal.block_hash for body in self._accepted.values()}
+        accepted_hashes = {body.proposal.block_hash for body in self._accepted.values()}
         for body in self._all_waiting():
             if round_of(body.proposal) < current:
                 self._waiting[body.proposal.proposer_id].remove(body)
                 if needed(body.proposal.block_hash):
-                    self.keep(body)
-        for block_hash in [item for item in self._blocks if item not in held and not needed(item)]:
+                    self.store_block(body)
+        for block_hash in [
+            stored_hash
+            for stored_hash in self._blocks
+            if stored_hash not in accepted_hashes and not needed(stored_hash)
+        ]:
             del self._blocks[block_hash]
 
     def _all_waiting(self) -> list[ProposalBody]:
-        return [body for kept in self._waiting.values() for body in kept]
+        return [body for waiting in self._waiting.values() for body in waiting]
 
 
 # Votes of decided heights, which are retained because a late vote can still prove equivocation.
@@ -392,20 +408,23 @@ class LateVoteChecker:
 
         ``certificate`` must be verified. It is ignored if it is None or belongs to another height.
         """
-        found: list[Equivocation] = []
+        evidence: list[Equivocation] = []
         if certificate is not None and certificate.height == height:
-            decided = round_of(certificate)
-            proofs = [book.add(vote_in(certificate, item), current=decided) for item in certificate.votes]
-            found = [proof for proof in proofs if proof is not None]
+            decided_round = round_of(certificate)
+            proofs = [
+                book.add(vote_from_certificate(certificate, entry), current=decided_round)
+                for entry in certificate.votes
+            ]
+            evidence = [proof for proof in proofs if proof is not None]
         self._books[height] = book
-        for old in [known for known in self._books if known <= height - HEIGHTS_KEPT]:
-            del self._books[old]
-        return found
+        for old_height in [stored_height for stored_height in self._books if stored_height <= height - HEIGHTS_KEPT]:
+            del self._books[old_height]
+        return evidence
 
-    def may_prove(self, vote: Vote) -> bool:
+    def proves_equivocation(self, vote: Vote) -> bool:
         """Return whether a late vote, if its signature is valid, is new proof that its validator equivocated."""
         book = self._books.get(vote.height)
-        return book is not None and book.counts(vote) and book.may_prove(vote)
+        return book is not None and book.is_eligible(vote) and book.proves_equivocation(vote)
 
     def votes_of(self, validator_id: str) -> list[Vote]:
         """Return the validator's votes at the decided heights that are still retained."""
@@ -414,6 +433,6 @@ class LateVoteChecker:
     def compare(self, vote: Vote) -> Equivocation | None:
         """Return evidence if a verified late vote conflicts with a counted vote, and None otherwise."""
         book = self._books.get(vote.height)
-        if book is None or not self.may_prove(vote):
+        if book is None or not self.proves_equivocation(vote):
             return None
         return book.add(vote, current=round_of(vote))

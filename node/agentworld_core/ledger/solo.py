@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from agentworld_core.consensus.certificates import certificate_of, round_of
+from agentworld_core.consensus.certificates import build_certificate, round_of
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.ids import peer_id_of
 from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
@@ -94,4 +94,4 @@ def certify_solo(chain: ChainState, block: WorldBlock, batch: ActionBatch, signe
         phase=PRECOMMIT,
         block_hash=block_hash_of(block),
     )
-    return BlockBundle(block=block, batch=batch, certificate=certificate_of([sign(vote, signer)]))
+    return BlockBundle(block=block, batch=batch, certificate=build_certificate([sign(vote, signer)]))

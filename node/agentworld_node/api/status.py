@@ -19,7 +19,7 @@ from agentworld_client.status import (
     MemberSeen,
     NodeStatus,
 )
-from agentworld_core.consensus.equivocation import offender_of, place_of
+from agentworld_core.consensus.equivocation import offender_of, slot_of
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.consensus.status import STORAGE_FULL, STORAGE_LOCKED, HeightView, verdict
 from agentworld_core.ledger.chain import ScheduledDirectory
@@ -173,7 +173,7 @@ def _epoch(scheduled: ScheduledDirectory) -> Epoch:
 def _evidence_summary(key: str, evidence: Equivocation) -> EvidenceSummary:
     """Returns what a proof is about."""
     first, second = evidence.first, evidence.second
-    height, term, attempt, phase = place_of(first)
+    height, term, attempt, phase = slot_of(first)
     return EvidenceSummary(
         hash=key,
         validator_id=offender_of(evidence),

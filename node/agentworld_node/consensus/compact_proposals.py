@@ -11,13 +11,13 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.blob_protocol import ANSWER_BYTES, Contents, GetContents, check_contents
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import (
-    LARGE_BYTES,
+    MAX_FULL_PROPOSAL_BYTES,
+    MAX_OFFER_BYTES,
     MAX_PARTS,
-    OFFER_BYTES,
-    Fetch,
+    BatchFetch,
     OfferedBatches,
     ProposalOffer,
-    whole,
+    encode_full_proposal,
 )
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, MalformedEncoding, NotFound
@@ -64,13 +64,13 @@ class OfferExchange:
 
         Returns None for a proposal that is to be gossiped whole: a small one, or one that no offer can describe.
         """
-        if size <= LARGE_BYTES:
+        if size <= MAX_FULL_PROPOSAL_BYTES:
             return None
         batch = self._batches.kept.get(body.block.action_root) or self._batches.keep(body.block, encode(body.batch))
         if len(batch.parts) > MAX_PARTS:
             return None
         offer = encode(ProposalOffer(body.proposal, body.block, len(batch.data), batch.parts))
-        return offer if len(offer) <= OFFER_BYTES else None
+        return offer if len(offer) <= MAX_OFFER_BYTES else None
 
     def offered(self, peer_id: str, offer: ProposalOffer) -> None:
         """Fetches the batch of a verified offer; raises HashMismatch when the peer is banned."""
@@ -79,7 +79,7 @@ class OfferExchange:
             raise HashMismatch("is by a peer whose batches were wrong", field="offer", value=peer_id)
         batch = self._batches.kept.get(offer.block.action_root)
         if batch is not None:
-            self.take(peer_id, whole(offer, batch.data))
+            self.take(peer_id, encode_full_proposal(offer, batch.data))
             return
         # Others than those that offered the batch may have it as well, for gossip comes from further away.
         members = filter(self.admits, asker.network.connected())
@@ -91,7 +91,7 @@ class OfferExchange:
         """Stops fetching for a height that is decided."""
         self._batches.decided(height)
 
-    async def _fetch(self, fetch: Fetch, parts: int) -> None:
+    async def _fetch(self, fetch: BatchFetch, parts: int) -> None:
         root = fetch.block.action_root
         question = GetContents(self.content.world_id, (root,), None)
         count = partial(self.metrics.count, "agentworld_parts_total", parts)

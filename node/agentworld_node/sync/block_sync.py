@@ -15,7 +15,7 @@ from contextlib import suppress
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.equivocation import evidence_in
+from agentworld_core.consensus.equivocation import evidence_from_certificates
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, StateMismatch, WrongWorld
 from agentworld_core.ids import protocol, topic
@@ -267,7 +267,7 @@ class Synchronizer:
             self.metrics.count("agentworld_evidence_total")
             log.critical("%s; more validators than may lie have signed twice", self.conflict)
             certificate = self.ledger.certificate(head.height)
-            for evidence in () if certificate is None else evidence_in(certificate, head.certificate):
+            for evidence in () if certificate is None else evidence_from_certificates(certificate, head.certificate):
                 self.report_evidence(evidence)
 
     # Fetching

@@ -17,13 +17,13 @@ from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode, encode_value
 from agentworld_core.consensus.equivocation import (
     MAX_EVIDENCE,
-    PER_VALIDATOR,
+    MAX_PROOFS_PER_VALIDATOR,
     Evidence,
     check_equivocation,
     evidence_id,
     offender_of,
     phase_name,
-    place_of,
+    slot_of,
 )
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import (
@@ -382,7 +382,7 @@ class SharedEvidence(SignedSet[Equivocation]):
 
     def label(self, item: Equivocation) -> int:
         # Of the offence, not of the proof: nodes that hold different proofs of it lack nothing.
-        return int(content_id(encode_value([offender_of(item), *place_of(item.first)]))[:16], 16)
+        return int(content_id(encode_value([offender_of(item), *slot_of(item.first)]))[:16], 16)
 
     def decode(self, payload: bytes) -> Equivocation:
         return decode(Equivocation, payload, limit=PROOF_LIMIT)
@@ -390,9 +390,9 @@ class SharedEvidence(SignedSet[Equivocation]):
     def lacks(self, item: Equivocation, storing: Sequence[Equivocation]) -> bool:
         # The bounds include what is being stored: a validator can make any number of proofs against itself.
         held, offender = self.ledger.evidence, offender_of(item)
-        places = [place_of(other.first) for other in storing if offender_of(other) == offender]
-        room = len(places) < PER_VALIDATOR and len(storing) + len(held) < MAX_EVIDENCE
-        return room and place_of(item.first) not in places and held.lacks(item)
+        places = [slot_of(other.first) for other in storing if offender_of(other) == offender]
+        room = len(places) < MAX_PROOFS_PER_VALIDATOR and len(storing) + len(held) < MAX_EVIDENCE
+        return room and slot_of(item.first) not in places and held.lacks(item)
 
     def check(self, item: Equivocation, _peer_id: str) -> None:
         """Raises InvalidField or InvalidSignature unless it is a proof, StateMismatch while its epoch is not known."""

@@ -167,7 +167,7 @@ class Life:
         kept = [vote for vote in ledger.durable_votes.votes if vote.height == height]
         assert {vote.block_hash for vote in kept} <= {found}, f"height {height}: a vote for another block is in the log"
         body = draft_proposal(
-            directory, (block, right.batch), block_hash=found, round_=round_, since=None, proposer_id="a"
+            directory, (block, right.batch), block_hash=found, round_=round_, polka_round=None, proposer_id="a"
         )
         body = type(body)(proposal=sign(body.proposal, signer("a")), block=body.block, batch=body.batch)
         await ledger.store_proposal(body)

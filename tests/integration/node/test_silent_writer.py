@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS
+from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.ordering.lease import LeaseWrite
 from agentworld_node.lease.file import FileLeaseStore
 from tests.integration.node.cluster_of_nodes import cluster
@@ -47,7 +47,7 @@ async def test_a_writer_that_keeps_the_lease_and_proposes_nothing_does_not_stop_
             async with world[other].client() as client:
                 last = [bundle.block for bundle in await all_blocks(client)][-3:]
             assert [block.term for block in last] == [term] * 3
-            assert [block.attempt >= WRITER_ATTEMPTS for block in last] == [True] * 3
+            assert [block.attempt >= SEQUENCER_ATTEMPTS for block in last] == [True] * 3
             assert writer not in {block.proposer_id for block in last}
         finally:
             keeping.cancel()

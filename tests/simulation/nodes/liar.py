@@ -12,7 +12,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.equivocation import evidence_of
+from agentworld_core.consensus.equivocation import build_evidence
 from agentworld_core.discovery import keys_of_blocks
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
@@ -168,7 +168,7 @@ class Liar:
             sign(dataclasses.replace(vote, block_hash=wrong), signer(self.name)), key_id=vote.key_id
         )
         self.world.reach("false evidence")
-        self._whisper(topic(vote.world_id, "consensus.evidence"), encode(evidence_of(vote, other)))
+        self._whisper(topic(vote.world_id, "consensus.evidence"), encode(build_evidence(vote, other)))
 
     def _whisper(self, name: str, payload: bytes) -> None:
         if self._network is not None:

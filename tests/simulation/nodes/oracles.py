@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import offender_of
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS
+from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import chain_from_genesis
@@ -90,7 +90,7 @@ class Ballots:
     def propose(self, proposal: Proposal) -> None:
         """Takes note of a proposal: the first attempts of a term are for whom the lease was granted in it."""
         who, term = proposal.proposer_id, proposal.term
-        is_for_the_holder = proposal.attempt < WRITER_ATTEMPTS and not self._world.scenario.leaseless
+        is_for_the_holder = proposal.attempt < SEQUENCER_ATTEMPTS and not self._world.scenario.leaseless
         if is_for_the_holder and (term, who) not in self._world.lease.granted:
             self._world.fail("HOLDER", f"{who} proposes in term {term}, which was never granted to it")
         place = (who, proposal.height, term, proposal.attempt)

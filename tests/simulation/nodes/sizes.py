@@ -18,7 +18,7 @@ def install_sizes(patch: pytest.MonkeyPatch, *, offers: bool, busy: bool) -> Non
     """Make checkpoints frequent. Optionally offer small proposals, and treat a world with any action as busy."""
     patch.setattr(persistence, "CHECKPOINT_BYTES", CHECKPOINT_BYTES)
     if offers:
-        patch.setattr(offer_exchange, "LARGE_BYTES", LARGE_BYTES)
+        patch.setattr(offer_exchange, "MAX_FULL_PROPOSAL_BYTES", LARGE_BYTES)
     if busy:
         patch.setattr(deferred, "BUSY_ACTIONS", 1)
         patch.setattr(executor, "PREVIEW_ACTIONS", 1)

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from agentworld.modules import engine
-from agentworld_core.consensus.certificates import certificate_of, round_of
+from agentworld_core.consensus.certificates import build_certificate, round_of
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
@@ -173,7 +173,7 @@ def _commit(
         phase=PRECOMMIT,
         block_hash=block_hash_of(block),
     )
-    bundle = BlockBundle(block=block, batch=batch, certificate=certificate_of([sign(vote, VALIDATOR)]))
+    bundle = BlockBundle(block=block, batch=batch, certificate=build_certificate([sign(vote, VALIDATOR)]))
     return GeneratedBlock(chain, bundle, execution)
 
 

@@ -64,7 +64,9 @@ async def vote_alone(world: MemoryWorld, name: str, *, heard_by: list[str]) -> V
     world.hub.partition([peer_id(name), *map(peer_id, heard_by)], others)
     node.validator._inbox.put_event(WorkPending(pending=True))
     vote = await eventually(lambda: next((vote for vote in votes if vote.height > node.ledger.height), None))
-    await eventually(lambda: not any(witness.engine.is_news(vote) for witness in witnesses), what="the vote is held")
+    await eventually(
+        lambda: not any(witness.engine.should_process_vote(vote) for witness in witnesses), what="the vote is held"
+    )
     await world.nodes[name].kill()
     world.hub.heal()
     return vote
@@ -237,7 +239,7 @@ async def test_a_report_contains_the_proposal_that_waits_for_the_next_height(tmp
         block, batch = make_block("v1", Round(0, 0), height=2, directory=directory)
         made = sign(block, signer("v1")), batch
         body = draft_proposal(
-            directory, made, block_hash=block_hash_of(made[0]), round_=Round(0, 0), since=None, proposer_id="v1"
+            directory, made, block_hash=block_hash_of(made[0]), round_=Round(0, 0), polka_round=None, proposer_id="v1"
         )
         body = dataclasses.replace(body, proposal=sign(body.proposal, signer("v1")))
         await network.publish(topic("aurora", "consensus.proposal"), encode(body))

@@ -14,7 +14,7 @@ import pytest
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import encode
-from agentworld_core.consensus.certificates import certificate_of, vote_in
+from agentworld_core.consensus.certificates import build_certificate, vote_from_certificate
 from agentworld_core.consensus.equivocation import offender_of
 from agentworld_core.errors import (
     AgentWorldError,
@@ -162,8 +162,10 @@ class TestFromOutside:
         await alone.commit("v0", registrations(1)[1])
         head = validator.node.heads.newest()
         assert head is not None
-        vote = dataclasses.replace(vote_in(head.certificate, head.certificate.votes[0]), block_hash="0" * 64)
-        twice = certificate_of([sign(vote, signer("v0"))])
+        vote = dataclasses.replace(
+            vote_from_certificate(head.certificate, head.certificate.votes[0]), block_hash="0" * 64
+        )
+        twice = build_certificate([sign(vote, signer("v0"))])
         async with self.observing(alone, folder=tmp_path / "observer") as observer:
             assert (await observer.sync()).head["height"] == 1
             await validator.network.publish(

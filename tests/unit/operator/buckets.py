@@ -12,7 +12,7 @@ from obstore.store import MemoryStore
 
 from agentworld_control.restore.key_backup import KeyBackup, seal
 from agentworld_core.codec import encode
-from agentworld_core.consensus.certificates import certificate_of
+from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import action_root_of, block_hash_of
 from agentworld_core.membership.directory import directory_hash
@@ -107,7 +107,7 @@ def a_block(
         for member in directory.members
     ]
     keys = {item.member_id: next(key.key_id for key in item.keys if key.key_id in held) for item in directory.members}
-    return block, certificate_of(sign(vote, held[keys[vote.validator_id]]) for vote in votes), batch
+    return block, build_certificate(sign(vote, held[keys[vote.validator_id]]) for vote in votes), batch
 
 
 async def lost_world(**spec: Any) -> tuple[Harness, Harness, KeyBackup, Genesis]:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agentworld_core.codec import encode
-from agentworld_core.consensus.equivocation import evidence_id, evidence_of
+from agentworld_core.consensus.equivocation import build_evidence, evidence_id
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_core.manifests.delivery_spec import RevocationSpec
@@ -663,7 +663,7 @@ def voted_twice(harness: Harness, name: str, *, signed_by: str = "") -> Equivoca
         )
         for block_hash in (None, "a" * 64)
     ]
-    return evidence_of(*votes)
+    return build_evidence(*votes)
 
 
 async def test_evidence_of_two_votes_is_shown_and_told_once() -> None:

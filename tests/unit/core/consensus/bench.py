@@ -89,7 +89,7 @@ def proposal(
     """A signed proposal of a new block, or of the block ``of`` another."""
     made = make_block(proposer, round_, height=height, mark=mark) if of is None else (of.block, of.batch)
     block_hash = content_id(encode(made[0]))
-    body = draft_proposal(FOUR, made, block_hash=block_hash, round_=round_, since=since, proposer_id=proposer)
+    body = draft_proposal(FOUR, made, block_hash=block_hash, round_=round_, polka_round=since, proposer_id=proposer)
     return replace(body, proposal=sign(body.proposal, signer(proposer)))
 
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from agentworld_core.consensus.certificates import certificate_of, check_certificate, verify_proposal, verify_vote
-from agentworld_core.consensus.equivocation import check_equivocation, evidence_of
+from agentworld_core.consensus.certificates import build_certificate, check_certificate, verify_proposal, verify_vote
+from agentworld_core.consensus.equivocation import build_evidence, check_equivocation
 from agentworld_core.errors import (
     AgentWorldError,
     HashMismatch,
@@ -29,7 +29,7 @@ VOTE = vote("a", R(1, 0), PREVOTE, BODY)
 
 
 def certificate(*names: str) -> CommitCertificate:
-    return certificate_of(vote(name, R(1, 0), PRECOMMIT, BODY) for name in names)
+    return build_certificate(vote(name, R(1, 0), PRECOMMIT, BODY) for name in names)
 
 
 def test_good_messages_pass() -> None:
@@ -128,17 +128,17 @@ def test_a_certificate_is_judged_by_its_own_epoch_and_world() -> None:
 def test_prevotes_make_no_certificate() -> None:
     prevotes = [vote(name, R(1, 0), PREVOTE, BODY) for name in "abc"]
     with pytest.raises(InvalidField):
-        certificate_of(prevotes)
+        build_certificate(prevotes)
     with pytest.raises(InvalidField):
-        certificate_of([])
+        build_certificate([])
     with pytest.raises(InvalidField):
-        certificate_of([vote("a", R(1, 0), PRECOMMIT, BODY), vote("b", R(1, 1), PRECOMMIT, BODY)])
+        build_certificate([vote("a", R(1, 0), PRECOMMIT, BODY), vote("b", R(1, 1), PRECOMMIT, BODY)])
 
 
 def test_evidence_is_the_same_whichever_vote_came_first_and_proves_itself() -> None:
     other = vote("a", R(1, 0), PREVOTE, None)
-    found = evidence_of(VOTE, other)
-    assert found == evidence_of(other, VOTE)
+    found = build_evidence(VOTE, other)
+    assert found == build_evidence(other, VOTE)
     check_equivocation(found, FOUR)
     with pytest.raises(StateMismatch):
         check_equivocation(replace(found, first=found.second, second=found.first), FOUR)
@@ -150,13 +150,13 @@ def test_evidence_is_the_same_whichever_vote_came_first_and_proves_itself() -> N
 )
 def test_votes_that_do_not_contradict_each_other_are_no_evidence(second) -> None:
     with pytest.raises(StateMismatch):
-        check_equivocation(evidence_of(VOTE, second), FOUR)
+        check_equivocation(build_evidence(VOTE, second), FOUR)
 
 
 def test_forged_evidence_is_refused() -> None:
     forged = replace(VOTE, block_hash=None)
     with pytest.raises(InvalidSignature):
-        check_equivocation(evidence_of(VOTE, forged), FOUR)
+        check_equivocation(build_evidence(VOTE, forged), FOUR)
 
 
 def test_who_has_been_removed_votes_no_more_and_its_earlier_votes_stay_what_they_are() -> None:

@@ -9,15 +9,15 @@ import random
 import pytest
 
 from agentworld_core.codec import encode
-from agentworld_core.consensus.certificates import verify_offer
+from agentworld_core.consensus.certificates import verify_compact_proposal
 from agentworld_core.consensus.compact_proposals import (
     FETCHES_PER_PEER,
-    KEPT_PER_PROPOSER,
     PART_BYTES,
-    Fetch,
+    SERVED_PER_PROPOSER,
+    BatchFetch,
     OfferedBatches,
     ProposalOffer,
-    whole,
+    encode_full_proposal,
 )
 from agentworld_core.errors import HashMismatch
 from agentworld_core.hashing import content_id
@@ -35,7 +35,7 @@ def offered(mark: int = 0, *, height: int = 1, proposer: str = "a") -> tuple[Pro
     return ProposalOffer(body.proposal, block, len(data), ()), data
 
 
-def begin(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> Fetch:
+def begin(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> BatchFetch:
     fetch = batches.offer(peer_id, offer, members=("pa", "pb"))
     assert fetch is not None
     return fetch
@@ -44,13 +44,15 @@ def begin(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> Fetch:
 class TestOffers:
     def test_with_its_batch_an_offer_is_what_the_proposer_would_have_sent(self) -> None:
         body = proposal("b", R(1, 0))
-        assert whole(ProposalOffer(body.proposal, body.block, 0, ()), encode(body.batch)) == encode(body)
+        assert encode_full_proposal(ProposalOffer(body.proposal, body.block, 0, ()), encode(body.batch)) == encode(body)
 
     def test_an_offer_carries_the_block_that_its_proposal_names(self) -> None:
         body = proposal("b", R(1, 0))
-        verify_offer(FOUR, body.proposal, body.block)
+        verify_compact_proposal(FOUR, body.proposal, body.block)
         with pytest.raises(HashMismatch):
-            verify_offer(FOUR, sign(dataclasses.replace(body.proposal, block_hash="a" * 64), signer("b")), body.block)
+            verify_compact_proposal(
+                FOUR, sign(dataclasses.replace(body.proposal, block_hash="a" * 64), signer("b")), body.block
+            )
 
     def test_a_batch_is_fetched_once_for_all_proposals_that_have_it(self) -> None:
         batches = OfferedBatches()
@@ -60,7 +62,7 @@ class TestOffers:
         fetch.lacking.update(("pb", "pc"))
         assert batches.offer("pb", again, members=("pa", "pb", "pd")) is None
         assert (list(fetch.offers), fetch.members, fetch.lacking) == (["pa", "pb"], ["pa", "pb", "pd"], {"pc"})
-        assert batches.ended(fetch, data) == [whole(offer, data), whole(again, data)]
+        assert batches.ended(fetch, data) == [encode_full_proposal(offer, data), encode_full_proposal(again, data)]
         assert batches.kept[offer.block.action_root].data == data
 
 
@@ -73,14 +75,14 @@ class TestBounds:
         flood = [begin(batches, "pa", offered(mark)[0]) for mark in range(20)]
         given = [mark for mark, fetch in enumerate(flood) if batches.ended(fetch, offered(mark)[1])]
         assert given == list(range(20))[-FETCHES_PER_PEER:]
-        assert batches.ended(mine, data) == [whole(honest, data)]
+        assert batches.ended(mine, data) == [encode_full_proposal(honest, data)]
 
     def test_of_each_proposer_the_newest_batches_are_served(self) -> None:
         batches = OfferedBatches()
         made = [offered(99, proposer="b"), *map(offered, range(5))]
         for offer, data in made:
             batches.keep(offer.block, data)
-        newest = made[-KEPT_PER_PROPOSER:]
+        newest = made[-SERVED_PER_PROPOSER:]
         assert list(batches.kept) == [offer.block.action_root for offer, _ in (made[0], *newest)]
 
     def test_a_decided_height_is_fetched_no_more_and_served_until_the_next(self) -> None:
@@ -94,7 +96,7 @@ class TestBounds:
         assert not now.members, "nobody else is asked"
         assert batches.ended(now, data) == []
         assert len(batches.kept) == 1
-        assert batches.ended(then, next_data) == [whole(later, next_data)]
+        assert batches.ended(then, next_data) == [encode_full_proposal(later, next_data)]
         batches.decided(2)
         assert len(batches.kept) == 1
         batches.decided(3)

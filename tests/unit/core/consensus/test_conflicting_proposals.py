@@ -12,11 +12,11 @@ from agentworld_core.consensus.equivocation import (
     ROUNDS_PER_PROPOSER,
     EvidenceSet,
     ProposalEquivocationDetector,
+    build_evidence,
     check_equivocation,
-    evidence_of,
     offender_of,
     phase_name,
-    place_of,
+    slot_of,
 )
 from agentworld_core.consensus.events import HeightStarted, RecordEvidence
 from agentworld_core.errors import AgentWorldError, InvalidSignature, MalformedEncoding, StateMismatch
@@ -24,7 +24,7 @@ from agentworld_core.messages import PREVOTE, Equivocation
 from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
 
 ONE, OTHER = proposal("b", R(1, 0), mark="one"), proposal("b", R(1, 0), mark="other")
-PROOF = evidence_of(ONE.proposal, OTHER.proposal)
+PROOF = build_evidence(ONE.proposal, OTHER.proposal)
 
 
 def test_the_second_proposal_of_a_round_is_evidence_once() -> None:
@@ -35,7 +35,7 @@ def test_the_second_proposal_of_a_round_is_evidence_once() -> None:
     assert not only(bench.propose(proposal("b", R(1, 0), mark="third")), RecordEvidence)
     check_equivocation(PROOF, FOUR)
     assert (offender_of(PROOF), phase_name(PROOF)) == ("b", "proposal")
-    assert place_of(PROOF.first) == (1, 1, 0, PROPOSING)
+    assert slot_of(PROOF.first) == (1, 1, 0, PROPOSING)
 
 
 def test_it_does_not_matter_whose_turn_it_was_or_that_the_height_is_the_next() -> None:
@@ -61,11 +61,11 @@ def test_nobody_fills_the_memory_and_a_decided_height_is_forgotten() -> None:
     bench.propose(ONE)
     bench.propose(OTHER)
     bench.give(HeightStarted(2, FOUR, R(1, 0)))
-    assert (bench.engine._offers._seen, bench.engine._offers._reported) == ({}, {})
+    assert (bench.engine._proposal_checker._seen, bench.engine._proposal_checker._reported) == ({}, {})
 
 
 def test_a_proof_is_kept_beside_those_of_votes_and_read_back() -> None:
-    votes = evidence_of(*(vote("b", R(1, 0), PREVOTE, value) for value in (ONE, None)))
+    votes = build_evidence(*(vote("b", R(1, 0), PREVOTE, value) for value in (ONE, None)))
     held = EvidenceSet([PROOF, votes])
     assert len(held) == 2
     assert decode(Equivocation, encode(PROOF)) == PROOF

@@ -25,7 +25,7 @@ from agentworld_core.consensus.events import (
     VoteReceived,
     WorkPending,
 )
-from agentworld_core.consensus.height import OWN_VOTES_KEPT
+from agentworld_core.consensus.height import MAX_OWN_VOTES
 from agentworld_core.membership.directory import CRASH
 from agentworld_core.messages import PRECOMMIT, PREVOTE
 from agentworld_core.signing import sign
@@ -292,7 +292,7 @@ def test_a_flood_in_our_own_name_takes_no_memory() -> None:
         bench.hear(vote("a", R(1, attempt), PREVOTE, None))
     voting = bench.engine._voting
     assert voting is not None
-    assert len(voting.own.votes) <= OWN_VOTES_KEPT
+    assert len(voting.own.votes) <= MAX_OWN_VOTES
 
 
 def test_who_votes_twice_cannot_hide_a_quorum() -> None:
@@ -400,4 +400,4 @@ def test_votes_in_memory_stay_bounded_whatever_one_validator_sends() -> None:
     voting = bench.engine._voting
     assert voting is not None
     assert sum(len(list(tally.all_votes())) for tally in voting.book._tallies.values()) < 20
-    assert sum(len(kept) for kept in bench.engine._next._votes.values()) < 20
+    assert sum(len(kept) for kept in bench.engine._next_height_buffer._votes.values()) < 20

@@ -8,7 +8,13 @@ import pytest
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus import equivocation as evidence_module
-from agentworld_core.consensus.equivocation import PER_VALIDATOR, Evidence, EvidenceSet, evidence_id, evidence_of
+from agentworld_core.consensus.equivocation import (
+    MAX_PROOFS_PER_VALIDATOR,
+    Evidence,
+    EvidenceSet,
+    build_evidence,
+    evidence_id,
+)
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.consensus.votes import VoteBook
 from agentworld_core.errors import (
@@ -40,7 +46,7 @@ def proof(
         )
         for value in ("a" * 64, None)
     ]
-    return evidence_of(*votes)
+    return build_evidence(*votes)
 
 
 class TestSet:
@@ -51,7 +57,7 @@ class TestSet:
         assert not held.lacks(other), "the place is proven already"
         for height in range(6, 20):
             held.add(proof(height=height))
-        assert len(held) == PER_VALIDATOR
+        assert len(held) == MAX_PROOFS_PER_VALIDATOR
         assert held.add(proof("v2")), "one cheat leaves room for another"
 
     def test_the_whole_is_bounded(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,8 +74,8 @@ class TestSet:
         assert one.hash == two.hash
 
     def test_enough_is_enough_whichever_proofs_they_are(self) -> None:
-        one = EvidenceSet(proof(height=height) for height in range(1, PER_VALIDATOR + 1))
-        two = EvidenceSet(proof(height=height) for height in range(101, PER_VALIDATOR + 100))
+        one = EvidenceSet(proof(height=height) for height in range(1, MAX_PROOFS_PER_VALIDATOR + 1))
+        two = EvidenceSet(proof(height=height) for height in range(101, MAX_PROOFS_PER_VALIDATOR + 100))
         assert one.hash != two.hash
         two.add(proof(height=1))
         assert one.hash == two.hash

@@ -56,9 +56,9 @@ class TestDecidedHeights:
             vote("c", R(1, 7), PRECOMMIT, OTHER),
             vote("stranger", R(1, 0), PRECOMMIT, OTHER),
         ):
-            assert not bench.engine.is_news(late)
+            assert not bench.engine.should_process_vote(late)
             assert bench.hear(late) == []
-        assert bench.engine.is_news(vote("c", R(1, 0), PRECOMMIT, OTHER))
+        assert bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER))
 
     def test_the_votes_of_a_certificate_are_compared_with_those_that_were_heard(self) -> None:
         bench = Bench()
@@ -75,11 +75,11 @@ class TestDecidedHeights:
         bench = Bench()
         for height in range(1, HEIGHTS_KEPT + 2):
             decided(bench, height)
-        assert not bench.engine.is_news(vote("c", R(1, 0), PRECOMMIT, OTHER, height=1))
-        assert bench.engine.is_news(vote("c", R(1, 0), PRECOMMIT, OTHER, height=2))
+        assert not bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER, height=1))
+        assert bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER, height=2))
         for attempt in range(500):
             bench.hear(vote("c", R(1, attempt), PRECOMMIT, f"{attempt:064x}", height=2))
-        books = bench.engine._decided._books
+        books = bench.engine._late_vote_checker._books
         assert len(books) == HEIGHTS_KEPT
         assert sum(len(list(tally.all_votes())) for tally in books[2]._tallies.values()) <= 7
 
@@ -87,12 +87,14 @@ class TestDecidedHeights:
 class TestNews:
     def test_a_vote_that_is_counted_is_no_news(self) -> None:
         bench, heard = Bench(), vote("c", R(1, 0), PREVOTE, OTHER)
-        assert bench.engine.is_news(heard)
+        assert bench.engine.should_process_vote(heard)
         bench.hear(heard)
-        assert not bench.engine.is_news(heard)
-        assert bench.engine.is_news(vote("c", R(1, 0), PRECOMMIT, OTHER))
-        assert bench.engine.is_news(vote("c", R(1, 0), PREVOTE, None)), "the other vote of one that votes twice"
-        assert bench.engine.is_news(vote("c", R(1, 0), PREVOTE, OTHER, height=2))
+        assert not bench.engine.should_process_vote(heard)
+        assert bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER))
+        assert bench.engine.should_process_vote(vote("c", R(1, 0), PREVOTE, None)), (
+            "the other vote of one that votes twice"
+        )
+        assert bench.engine.should_process_vote(vote("c", R(1, 0), PREVOTE, OTHER, height=2))
 
 
 class TestPatience:

@@ -6,8 +6,8 @@ import pytest
 
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.events import BroadcastProposal, BroadcastVote, BuildBlock, LeaseObserved
-from agentworld_core.consensus.height import TERM_STEP, TermCatchUp
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS, rotation_for_f_plus_1
+from agentworld_core.consensus.height import MAX_TERM_JUMP, TermCatchUp
+from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS, rotation_for_f_plus_1
 from agentworld_core.consensus.votes import VoteBook
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Round, Vote
 from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
@@ -48,7 +48,7 @@ def failed(attempts: int, **given: object) -> Bench:
 
 
 def test_a_writer_that_proposes_nothing_does_not_stop_the_world() -> None:
-    bench = failed(WRITER_ATTEMPTS, holder="b")
+    bench = failed(SEQUENCER_ATTEMPTS, holder="b")
     sent = only(bench.effects, BroadcastProposal)
     assert [(item.body.proposal.proposer_id, item.body.proposal.attempt) for item in sent] == [("a", 3)]
     attempt_fails(bench)
@@ -57,21 +57,21 @@ def test_a_writer_that_proposes_nothing_does_not_stop_the_world() -> None:
 
 
 def test_the_holder_has_no_turn_of_its_own_then() -> None:
-    bench = failed(WRITER_ATTEMPTS + 1, holder="c")
+    bench = failed(SEQUENCER_ATTEMPTS + 1, holder="c")
     assert cast(bench.propose(proposal("c", R(1, 4)))) == []
     assert cast(bench.propose(proposal("b", R(1, 4))))
 
 
 def test_nobody_needs_to_know_who_holds_the_lease_to_see_whose_turn_it_is() -> None:
-    bench = failed(WRITER_ATTEMPTS + 1, holder=None)
+    bench = failed(SEQUENCER_ATTEMPTS + 1, holder=None)
     assert cast(bench.propose(proposal("b", Round(0, 4))))
 
 
 def test_one_that_may_not_write_by_the_lease_builds_only_in_its_turn() -> None:
-    bench = failed(WRITER_ATTEMPTS - 1, holder="b")
+    bench = failed(SEQUENCER_ATTEMPTS - 1, holder="b")
     assert only(bench.effects, BuildBlock) == []
     attempt_fails(bench)
-    assert [item.round for item in only(bench.effects, BuildBlock)] == [R(1, WRITER_ATTEMPTS)]
+    assert [item.round for item in only(bench.effects, BuildBlock)] == [R(1, SEQUENCER_ATTEMPTS)]
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_a_holder_that_others_had_to_propose_for_should_yield_also_when_nothing_
 
 def test_a_holder_keeps_the_lease_while_others_have_their_turn_and_yields_when_they_have_failed() -> None:
     bench = Bench(holder="a", auto=False)
-    for attempt in range(WRITER_ATTEMPTS + TURNS):
+    for attempt in range(SEQUENCER_ATTEMPTS + TURNS):
         assert not bench.engine.should_yield
         bench.hear(*(vote(name, R(1, attempt + 1), PREVOTE, None) for name in "cd"))
     assert bench.engine.should_yield
@@ -123,7 +123,7 @@ def test_a_holder_keeps_the_lease_while_others_have_their_turn_and_yields_when_t
 
 def test_a_holder_that_sees_no_work_where_others_do_is_passed_over() -> None:
     """Its clock may be an hour behind: then it refuses actions that all others have, as from the future."""
-    bench = failed(WRITER_ATTEMPTS + 1, holder="a", work=False)
+    bench = failed(SEQUENCER_ATTEMPTS + 1, holder="a", work=False)
     assert cast(bench.propose(proposal("b", R(1, 4))))
 
 
@@ -176,12 +176,12 @@ def test_a_term_that_is_far_away_is_come_near_in_steps() -> None:
     bench = Bench(holder="b")
     bench.hear(vote("d", R(2**31 - 2, 0), PREVOTE, None))
     bench.fire("stall")
-    assert here(bench.engine) == R(1 + TERM_STEP, 0)
+    assert here(bench.engine) == R(1 + MAX_TERM_JUMP, 0)
     bench.fire("stall")
-    assert here(bench.engine) == R(1 + TERM_STEP, 0), "nobody else has come along"
-    bench.hear(vote("c", R(1 + TERM_STEP, 0), PREVOTE, None))
+    assert here(bench.engine) == R(1 + MAX_TERM_JUMP, 0), "nobody else has come along"
+    bench.hear(vote("c", R(1 + MAX_TERM_JUMP, 0), PREVOTE, None))
     bench.fire("stall")
-    assert here(bench.engine) == R(1 + 2 * TERM_STEP, 0)
+    assert here(bench.engine) == R(1 + 2 * MAX_TERM_JUMP, 0)
 
 
 def test_a_holder_that_has_gone_where_another_is_gives_the_lease_up_instead_of_taking_it_anew() -> None:
@@ -209,7 +209,7 @@ def test_when_an_honest_one_has_had_a_turn_in_vain_it_goes_where_another_is() ->
     """A quorum of votes is here, and none for a block: one of those who are here may be the liar."""
     bench = Bench(holder="b")
     bench.hear(vote("d", R(7, 0), PREVOTE, None))
-    for _ in range(WRITER_ATTEMPTS + TURNS):
+    for _ in range(SEQUENCER_ATTEMPTS + TURNS):
         round_ = here(bench.engine)
         assert round_.term == 1
         if not said(bench, round_):

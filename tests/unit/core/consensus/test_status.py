@@ -9,7 +9,7 @@ import pytest
 
 from agentworld_core.consensus import status as words
 from agentworld_core.consensus.events import BlockBuilt, HeightStarted, LeaseObserved
-from agentworld_core.consensus.schedule import WRITER_ATTEMPTS
+from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.consensus.status import (
     STALLED_MS,
     ConsensusSnapshot,
@@ -119,7 +119,7 @@ def test_the_writer_is_away_or_silent() -> None:
 
 def test_when_the_writer_has_had_its_attempts_it_says_that_others_propose() -> None:
     bench = Bench()
-    for attempt in range(WRITER_ATTEMPTS + 2):
+    for attempt in range(SEQUENCER_ATTEMPTS + 2):
         bench.hear(*(vote(name, R(1, attempt), phase, None) for phase in (PREVOTE, PRECOMMIT) for name in "bcd"))
         bench.fire("precommit")
     held = LeaseObservation(holder="b", term=1, expires_in_ms=9000)

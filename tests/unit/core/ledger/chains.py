@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from agentworld_core.consensus.certificates import certificate_of
+from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.ledger.block import ChainState, Execution, HeaderInput, block_hash_of, execute
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.validate import replay_bundle
@@ -114,7 +114,7 @@ def make_certificate(
             signature=b"",
         )
         votes.append(sign(vote, signer(name)))
-    return certificate_of(votes)
+    return build_certificate(votes)
 
 
 def make_head(bundle: BlockBundle, *, announcer: str = "a", timestamp_ms: int = 9_000) -> WorldHeadAnnounce:

@@ -12,7 +12,12 @@ import pytest
 
 from agentworld_core.blob_protocol import Contents, GetContents, Pieces, contents_of
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.compact_proposals import LARGE_BYTES, OFFER_BYTES, PART_BYTES, ProposalOffer
+from agentworld_core.consensus.compact_proposals import (
+    MAX_FULL_PROPOSAL_BYTES,
+    MAX_OFFER_BYTES,
+    PART_BYTES,
+    ProposalOffer,
+)
 from agentworld_core.errors import HashMismatch, NotAvailable
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import topic
@@ -184,12 +189,12 @@ class TestExchange:
             take=lambda _peer_id, _data: None,
         )
         body = proposal("a", R(1, 0))
-        assert exchange.offer_of(body, size=LARGE_BYTES) is None
-        assert exchange.offer_of(body, size=LARGE_BYTES + 1) is not None
+        assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES) is None
+        assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is not None
         for name, value in (("MAX_PARTS", 0), ("OFFER_BYTES", 100)):
             with monkeypatch.context() as patch:
                 patch.setattr(offers_module, name, value)
-                assert exchange.offer_of(body, size=LARGE_BYTES + 1) is None
+                assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is None
 
 
 class TestOlderNodes:
@@ -270,7 +275,7 @@ class TestOffersToNodes:
         ):
             await network.publish(OFFERS, encode(wrong))
         await network.publish(OFFERS, encode(vote))
-        await network.publish(OFFERS, bytes(OFFER_BYTES + 1))
+        await network.publish(OFFERS, bytes(MAX_OFFER_BYTES + 1))
         expected = {"invalid_signature": 1, "hash_mismatch": 1, "malformed_encoding": 1, "too_large": 1}
         node = world.nodes["v0"]
         await eventually(lambda: refused(node, "offer") == expected, what="all refusals")
@@ -294,7 +299,7 @@ async def test_one_that_gives_no_whole_batches_holds_up_its_own_rounds_at_most(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gives: str
 ) -> None:
     """All propose in turn. Nodes of earlier releases give parts alone."""
-    monkeypatch.setattr(offers_module, "LARGE_BYTES", 1024)
+    monkeypatch.setattr(offers_module, "MAX_FULL_PROPOSAL_BYTES", 1024)
     leaseless = dataclasses.replace(PARAMETERS, leaseless=True)
     async with memory_world(Material(tmp_path, parameters=leaseless)) as world:
         odd = world.nodes["v3"]

@@ -74,7 +74,7 @@ def proposed(it: Rig, block: Any, batch: Any) -> ProposalBody:
         (block, batch),
         block_hash=content_id(encode(block)),
         round_=Round(block.term, block.attempt),
-        since=None,
+        polka_round=None,
         proposer_id=block.proposer_id,
     )
     return dataclasses.replace(body, proposal=sign(body.proposal, signer(block.proposer_id)))

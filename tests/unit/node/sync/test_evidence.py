@@ -12,7 +12,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import decode, encode
-from agentworld_core.consensus.equivocation import PER_VALIDATOR, evidence_id
+from agentworld_core.consensus.equivocation import MAX_PROOFS_PER_VALIDATOR, evidence_id
 from agentworld_core.ids import protocol, topic
 from agentworld_core.messages import Equivocation
 from agentworld_core.set_reconciliation import CompareSet
@@ -67,9 +67,9 @@ class TestRole:
             for height in range(1, 60):
                 role.take(of(height=height))
             role.take(of("c"))
-            await eventually(lambda: len(it.ledger.evidence) == PER_VALIDATOR + 1)
+            await eventually(lambda: len(it.ledger.evidence) == MAX_PROOFS_PER_VALIDATOR + 1)
         with WorldFile.reading(tmp_path / "world.sqlite") as world:
-            assert len(world.statements(EVIDENCE)) == PER_VALIDATOR + 1
+            assert len(world.statements(EVIDENCE)) == MAX_PROOFS_PER_VALIDATOR + 1
 
     async def test_what_is_told_is_checked(self, tmp_path: Path) -> None:
         async with rig(tmp_path) as it:

@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from agentworld_core.codec import encode
-from agentworld_core.consensus.equivocation import evidence_id, evidence_of
+from agentworld_core.consensus.equivocation import build_evidence, evidence_id
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.ledger.audit_files import EvidenceFile
 from agentworld_core.ledger.genesis import genesis_hash
@@ -74,7 +74,7 @@ class TestKey:
             )
             for generation, value in ((1, "a" * 64), (2, "b" * 64))
         ]
-        both = text(evidence_of(*votes))
+        both = text(build_evidence(*votes))
         second = signer("v1", 2).public_key.hex()
         assert check("-", "--public-key", KEY, "--public-key", second, stdin=both).exit_code == 0
         refused = check("-", "--public-key", KEY, stdin=both)
