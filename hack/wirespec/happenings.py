@@ -128,7 +128,7 @@ def _short(value: Any) -> Any:
 
 def _example() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
     """Runs a world in which everything happens: the first value of each key, and the first event of each kind."""
-    world = GovernedWorld(rules=state.RULES, beat_ms=1_000)
+    world = GovernedWorld(rules=state.MAX_PROTOCOL_VERSION, beat_ms=1_000)
     seen = _entries(genesis_state(genesis()))
 
     def do(actor: str, kind: str, /, **payload: Any) -> None:
@@ -145,7 +145,7 @@ def _example() -> tuple[dict[str, Any], dict[str, WorldEvent]]:
         prev_block_hash=EMPTY_HASH,
         actions=(),
         directory_change=change,
-        rules=state.RULES,
+        rules=state.MAX_PROTOCOL_VERSION,
     )
     older = GovernedWorld(rules=1).tree
     events = [*world.events, *step(world.tree, given, world.sandbox).events, *step(older, given).events]

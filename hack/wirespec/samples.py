@@ -59,7 +59,7 @@ from agentworld_core.set_reconciliation import CompareSet, SetDifference, cells_
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.modules.state_records import EffectRecord, make_receipt, params_hash_of
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_core.world.tree import StateProof, Tree, TreeInner, parse_node
 from agentworld_node.consensus.legacy_parts import GetPart, Part
 from agentworld_node.ledger.records import LogStart, StoredDirectory, StoredLock, StoredVote
@@ -129,7 +129,7 @@ def genesis() -> Genesis:
     unsigned = Genesis(
         world_id=WORLD,
         created_at_ms=1_767_225_500_000,
-        parameters=Parameters(1000, 512, 512 * 1024, 4, 1, leaseless=False, rules=RULES, beat_ms=1000),
+        parameters=Parameters(1000, 512, 512 * 1024, 4, 1, leaseless=False, rules=MAX_PROTOCOL_VERSION, beat_ms=1000),
         directory=add_signature(directory, signer("gov")),
         signatures=(),
     )

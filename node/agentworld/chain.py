@@ -15,7 +15,7 @@ from agentworld_core.ledger.pacing import BlockSizer
 from agentworld_core.ledger.solo import certify_solo, solo_header
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis, Receipt, WorldEvent
 from agentworld_core.signing import Signer
-from agentworld_core.world.actions import Actors, check_prospects
+from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
@@ -60,7 +60,7 @@ class MemoryChain:
     def refusal(self, action: ActionEnvelope, registering: Collection[str] = ()) -> AgentWorldError | None:
         """Returns why a gateway would refuse an action at once; ``registering`` are agents whose registration waits."""
         try:
-            check_prospects(Actors(self.state.tree), action, register_pending=action.actor_id in registering)
+            check_admission(ActorCache(self.state.tree), action, register_pending=action.actor_id in registering)
         except AgentWorldError as error:
             return error
         return None

@@ -18,7 +18,7 @@ from agentworld_core.world.modules.manifest import POST_ACTION, POST_EVENT, REDU
 from agentworld_core.world.modules.output import ACTION, Trigger, parse_output
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
 _RULES = ModuleManifest(
     module_id="rules", name="", version="", kind=REDUCER, role="", wasm_hash="",
@@ -87,7 +87,7 @@ class _Module:
         trigger = Trigger(noun=noun, id="", kinds=(), document={}, caused_by="")
         # This raises the error that a world would report.
         may_carry = isinstance(given["ctx"]["rule"], dict)
-        parse_output(_RULES, encoded, stage=stage, trigger=trigger, rules=RULES, may_carry=may_carry)
+        parse_output(_RULES, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
         output: Any = decode_value(encoded)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 

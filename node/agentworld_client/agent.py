@@ -25,7 +25,7 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import AGENT_LEAVE, AGENT_REGISTER, MAILBOX_CLEAR
 from agentworld_core.world.events import MESSAGE_SENT
 from agentworld_core.world.modules.apply import AGENT_LEFT
-from agentworld_core.world.state import AgentCount, AgentRecord, newcomers
+from agentworld_core.world.state import AgentCount, AgentRecord, start_positions
 
 __all__ = ["DEFAULT_GATEWAY", "ConnectedAgent", "Event", "Message", "commit", "connect", "connected"]
 
@@ -62,7 +62,7 @@ class ConnectedAgent:
         is_taken = isinstance(record, dict) and record["public_key"] != self.agent.signer.public_key
         if record is None:
             count = await self.client.value(AgentCount.key().decode()) if x == y == 0 else None
-            place = next(newcomers(None if count is None else AgentCount.from_value(count), x, y))
+            place = next(start_positions(None if count is None else AgentCount.from_value(count), x, y))
             try:
                 await self.act(AGENT_REGISTER, position=[*place])
             except ActionNotTaken as refused:

@@ -11,7 +11,7 @@ from agentworld_client.events import module_state
 from agentworld_client.json_format import document
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField
-from agentworld_core.world.actions import payloads_by
+from agentworld_core.world.actions import payload_schemas_for
 from agentworld_core.world.modules.apply import read_artifact
 from agentworld_core.world.modules.description import action_kinds, parse_payload_schema
 from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
@@ -36,7 +36,10 @@ def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3
 
     ``rules`` is its protocol version. The default stays as released, so pass ``RULES`` for the newest.
     """
-    return {"actions": payloads_by(rules), "modules": {one.module_id: _of_module(one, code) for one, code in modules}}
+    return {
+        "actions": payload_schemas_for(rules),
+        "modules": {one.module_id: _of_module(one, code) for one, code in modules},
+    }
 
 
 def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:

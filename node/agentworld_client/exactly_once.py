@@ -18,7 +18,7 @@ from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, NonceUsed, ReceiptPruned
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of
-from agentworld_core.world.state import NONCES_GROW, NonceWindow, RulesRecord
+from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 
 RENEWALS = 20
 """How often actions are signed again, while other programs of the same agent are always faster."""
@@ -164,7 +164,7 @@ class Submission:
                 # which is behind the one that refused, and does not say yet what is free.
                 is_open = True
                 continue
-            in_order = rules is not None and RulesRecord.from_value(rules).number >= NONCES_GROW
+            in_order = rules is not None and RulesRecord.from_value(rules).number >= ORDERED_NONCES
             turns: Turns | None = getattr(action, "_turns", None)
             if in_order and turns is not None and turns.overtaken(action.nonce, used[key]):
                 object.__delattr__(action, "_renewal")  # the refusal stands

@@ -16,12 +16,12 @@ from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.world.actions import (
-    Actors,
-    accepted_quickly,
+    ActorCache,
+    check_admission,
     check_envelope,
-    check_prospects,
     envelope_id,
     parse_payload,
+    verify_envelopes_natively,
 )
 from agentworld_node.util.aio import SMALL_BYTES
 
@@ -72,7 +72,7 @@ class ActionVerifier:
     async def check(
         self,
         actions: Sequence[ActionEnvelope],
-        actors: Actors,
+        actors: ActorCache,
         registering: Container[str],
         *,
         now_ms: int | None = None,
@@ -115,7 +115,7 @@ class ActionVerifier:
         # Few at a time: a block with the same actions may be checked meanwhile, and need not verify them as well.
         for start in range(0, len(actions), _TOGETHER):
             few = actions[start : start + _TOGETHER]
-            self._verified.update(dict.fromkeys(accepted_quickly(few, self._world_id, self._verified)))
+            self._verified.update(dict.fromkeys(verify_envelopes_natively(few, self._world_id, self._verified)))
         errors: list[AgentWorldError | None] = []
         for action in actions:
             try:
@@ -138,13 +138,13 @@ class ActionVerifier:
 
 
 def _check_prospects(
-    checked: Checked, *, actors: Actors, registering: Container[str], now_ms: int | None, exact: bool
+    checked: Checked, *, actors: ActorCache, registering: Container[str], now_ms: int | None, exact: bool
 ) -> Checked:
     result: Checked = []
     for action, error in checked:
         if error is None:
             try:
-                check_prospects(actors, action, now_ms=now_ms, register_pending=action.actor_id in registering)
+                check_admission(actors, action, now_ms=now_ms, register_pending=action.actor_id in registering)
                 if exact:
                     _check_exact(parse_payload(action, custom=True, rules=actors.rules), "payload")
             except AgentWorldError as refused:

@@ -41,7 +41,7 @@ from agentworld_core.ordering.mempool import GAP_MS, BatchLimits, Mempool, Mempo
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT
-from agentworld_core.world.state import MAILBOX_LIMIT, RULES
+from agentworld_core.world.state import MAILBOX_LIMIT, MAX_PROTOCOL_VERSION
 from tests.unit.core.ledger.chains import check_bundle
 from tests.unit.core.world.agents import check_admission
 
@@ -277,7 +277,9 @@ class History:
             signatures=(),
         )
         segment, snapshots = self.rng.choice((1, 3, 50)), self.rng.choice((1, 2))
-        rules = 1 if self.seed % (2 * FLOOD_EVERY) == FLOOD_EVERY else RULES  # by which a full mailbox refuses
+        rules = (
+            1 if self.seed % (2 * FLOOD_EVERY) == FLOOD_EVERY else MAX_PROTOCOL_VERSION
+        )  # by which a full mailbox refuses
         limit = MIN_STATE_LIMIT if self._has_small_state_limit else 0
         parameters = Parameters(
             0, 64, 64 * 1024, segment, snapshots, leaseless=False, rules=rules, max_state_bytes=limit

@@ -24,7 +24,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.signing import Signer, add_signature
 from agentworld_core.world.actions import AGENT_REGISTER, make_action, sign_action
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.clock import CODE, clock
 from tests.unit.core.membership.worlds import WORLD, signer
 from tests.unit.core.world.modules.governed import FakeSandbox
@@ -42,7 +42,7 @@ def beginning(directory: Directory, *, leaseless: bool, beat_ms: int) -> ChainSt
         journal_events_per_segment=8,
         snapshot_interval=1000,
         leaseless=leaseless,
-        rules=RULES,
+        rules=MAX_PROTOCOL_VERSION,
         beat_ms=beat_ms,
     )
     sandbox = FakeSandbox()

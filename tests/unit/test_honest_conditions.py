@@ -12,7 +12,7 @@ import pytest
 
 from agentworld_client.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_operator.reconcile.world import needs_reconcile
 from tests.unit.node.supervisor.fakes import FakeProcess, OneMachine, declared, world
@@ -146,8 +146,8 @@ def rotate_key_of_suspended_validator(harness: Harness) -> None:
 
 
 def upgrade_with_an_old_validator(harness: Harness) -> None:
-    edit_statuses(harness, lambda status: {"rules": RULES - 1} if status.node_id == "aurora-2" else {})
-    harness.apply("World", "aurora", governance={"rules": RULES})
+    edit_statuses(harness, lambda status: {"rules": MAX_PROTOCOL_VERSION - 1} if status.node_id == "aurora-2" else {})
+    harness.apply("World", "aurora", governance={"rules": MAX_PROTOCOL_VERSION})
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def upgrade_with_an_old_validator(harness: Harness) -> None:
         (add_validator_that_never_syncs, "aurora-4: no peer has answered yet"),
         (silence_gateway, "aurora-gateway-0: does not answer"),
         pytest.param(rotate_key_of_suspended_validator, "aurora-3 must sign with the new key", marks=pytest.mark.slow),
-        (upgrade_with_an_old_validator, f"aurora-2 must first support protocol version {RULES}"),
+        (upgrade_with_an_old_validator, f"aurora-2 must first support protocol version {MAX_PROTOCOL_VERSION}"),
     ],
 )
 async def test_a_wait_is_reported_with_its_cause_after_five_minutes(

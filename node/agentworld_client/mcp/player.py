@@ -33,7 +33,7 @@ from agentworld_core.world.modules.apply import (
     MODULE_STATE_UPDATED,
     RULE_DECIDED,
 )
-from agentworld_core.world.state import MAIL_MAKES_ROOM, AgentCount, RulesRecord, newcomers
+from agentworld_core.world.state import MAILBOX_EVICTION, AgentCount, RulesRecord, start_positions
 
 NEAR, NEWS, MODULES, ROWS = 3, 3, 4, 8
 """How many agents, events and modules a look shows, and how many rows a page of a table."""
@@ -113,7 +113,7 @@ class Watch:
         """Register the agents that are not in the world. In a paused world, this waits until it resumes."""
         self.is_registering = True
         count = await self.client.value(AgentCount.key().decode())
-        spots = newcomers(None if count is None else AgentCount.from_value(count), 0, 0)
+        spots = start_positions(None if count is None else AgentCount.from_value(count), 0, 0)
         await asyncio.gather(*(player.me.register(*next(spots)) for player in self.players.values()))
         self.is_registering = False
 
@@ -237,7 +237,7 @@ class Player:
             self._mail[said["sequence"]] = event
             if len(self._mail) > KEPT:
                 self._lost += 1
-                self._next_mail(clear=self._watch.rules < MAIL_MAKES_ROOM)  # or its mailbox would take no more
+                self._next_mail(clear=self._watch.rules < MAILBOX_EVICTION)  # or its mailbox would take no more
 
     async def notify(self, notice: str) -> None:
         """Add a line to the next look, and end a ``wait`` that is in progress."""

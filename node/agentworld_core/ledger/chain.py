@@ -27,7 +27,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.world.modules.governance import Governance
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_core.world.state import RULES, DirectoryRecord, read_rules
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, DirectoryRecord, read_rules
 from agentworld_core.world.tree import Tree
 
 
@@ -188,8 +188,10 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
         epoch, height = chain.pending.directory.epoch, chain.pending.effective_height
         raise DirectoryPending(f"epoch {epoch} comes into force at height {height}", field="directory", value=epoch)
     check_next_directory(chain.directories[-1].directory, proposed)
-    if proposed.rules > RULES:
-        raise NewerFormat("the set of rules of this directory", proposed.rules, known=RULES, field="directory.rules")
+    if proposed.rules > MAX_PROTOCOL_VERSION:
+        raise NewerFormat(
+            "the set of rules of this directory", proposed.rules, known=MAX_PROTOCOL_VERSION, field="directory.rules"
+        )
     if is_expired(proposed, time_ms):
         raise InvalidField("has expired", field="expires_at_ms", value=proposed.expires_at_ms)
     return ScheduledDirectory(proposed, directory_hash(proposed), chain.next_height + proposed.activation_delay)

@@ -44,7 +44,7 @@ from agentworld_core.messages import (
     WorldBlock,
 )
 from agentworld_core.signing import unsigned, verify
-from agentworld_core.world.actions import accepted_quickly, check_envelope, envelope_id
+from agentworld_core.world.actions import check_envelope, envelope_id, verify_envelopes_natively
 
 Verified = Callable[[str], bool]
 """A cache: True when the action with this ``envelope_id`` has passed ``check_envelope`` before.
@@ -233,7 +233,7 @@ def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified
     if batch.batch_id != content_id(encode_value(list(envelope_ids))):
         raise HashMismatch("is not the id of the ordered actions", field="batch_id", value=batch.batch_id)
     right = {signed_id for signed_id in envelope_ids if verified is not None and verified(signed_id)}
-    right.update(accepted_quickly(batch.actions, batch.world_id, right))
+    right.update(verify_envelopes_natively(batch.actions, batch.world_id, right))
     seen: dict[str, int] = {}
     for index, (action, signed_id) in enumerate(zip(batch.actions, envelope_ids, strict=True)):
         if seen.setdefault(action.action_id, index) != index:

@@ -44,7 +44,7 @@ from agentworld_core.membership.addresses import ADDRESS_PATTERN, MAX_ADDRESS
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_core.ordering.lease import LeaseTimings
 from agentworld_core.world.modules.capacity import MAX_STATE_LIMIT, MIN_STATE_LIMIT
-from agentworld_core.world.state import BOUNDED_STATE, NONCES_GROW, RULES, STATE_RULES
+from agentworld_core.world.state import BOUNDED_STATE, FORK_VERSION, MAX_PROTOCOL_VERSION, ORDERED_NONCES
 
 LAST_RULES_OF_LIBP2P = 2
 MAX_WORKERS = 64
@@ -109,8 +109,8 @@ class GenesisSpec:
 
     RULES: ClassVar = (
         Rule(
-            f"!has(self.rules) || (has(self.state) ? self.rules >= {STATE_RULES} : self.rules != {STATE_RULES})",
-            f"rules {STATE_RULES} are for a world that begins with a state, which needs these or later ones",
+            f"!has(self.rules) || (has(self.state) ? self.rules >= {FORK_VERSION} : self.rules != {FORK_VERSION})",
+            f"rules {FORK_VERSION} are for a world that begins with a state, which needs these or later ones",
         ),
         Rule(
             f"!has(self.maxStateBytes) || !has(self.rules) || self.rules >= {BOUNDED_STATE}",
@@ -130,7 +130,7 @@ class GenesisSpec:
     state: Annotated[Mapping[str, Any], passed_on(ArtifactSpec)] = dataclasses.field(default_factory=dict)
     #: Protocol version, which defines the result of every action. Default: the newest, but 3 on Kubernetes if image
     #: differs from the operator's and maxStateBytes is absent. Nodes that do not support it exit with newer_format.
-    rules: Annotated[int | None, integer(1, RULES), Parameter("rules")] = None
+    rules: Annotated[int | None, integer(1, MAX_PROTOCOL_VERSION), Parameter("rules")] = None
     #: Initial maximum size of the world's state; 134217728 (128 MiB) when absent. Nodes need about four times as much
     #: memory. Change it in a running world with agentworld proposal state-limit. Needs rules 4.
     max_state_bytes: Annotated[int | None, integer(MIN_STATE_LIMIT, MAX_STATE_LIMIT), Parameter("max_state_bytes")] = (
@@ -142,9 +142,9 @@ class GenesisSpec:
     )
 
     def __post_init__(self) -> None:
-        if self.rules is not None and not (self.rules >= STATE_RULES if self.state else self.rules != STATE_RULES):
+        if self.rules is not None and not (self.rules >= FORK_VERSION if self.state else self.rules != FORK_VERSION):
             raise InvalidField(
-                f"must be {STATE_RULES} or more where the world begins with a state, and something else where not",
+                f"must be {FORK_VERSION} or more where the world begins with a state, and something else where not",
                 field="rules",
                 value=self.rules,
                 remedy="leave it out to have the newest",
@@ -515,7 +515,7 @@ class GovernanceSpec:
     threshold: Annotated[int, integer(1, 16)] = 1  #: How many of them must sign.
     #: Protocol version to upgrade a running world to; this cannot be undone. The upgrade waits until all validators
     #: support the version. Absent: the world keeps its version.
-    rules: Annotated[int | None, integer(NONCES_GROW, RULES)] = None
+    rules: Annotated[int | None, integer(ORDERED_NONCES, MAX_PROTOCOL_VERSION)] = None
 
     def __post_init__(self) -> None:
         most = max(len(self.keys), 1)

@@ -22,7 +22,7 @@ from agentworld_core.membership.directory import quorum_of
 from agentworld_core.membership.parties import address_of, party_named, party_of
 from agentworld_core.messages import MAX_MEMBERS, Directory, Parameters
 from agentworld_core.planning.node_config import ROLES, LeaseConfig, NodeConfig, NodeSettings, half_of
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
 IMPLIED_LABEL = "agentworld.dev/implied"
 """Set to ``true`` on Validators and MembershipKeys that follow from the World and are not a person's own."""
@@ -45,7 +45,7 @@ NEW_WORLD = Parameters(
     journal_events_per_segment=4_096,
     snapshot_interval=256,
     leaseless=False,
-    rules=RULES,
+    rules=MAX_PROTOCOL_VERSION,
     beat_ms=1_000,
 )
 """What the genesis of a new world fixes where its manifest says nothing; docs/performance.md has the measurements."""

@@ -26,7 +26,7 @@ from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.directory import quorum_weight
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Equivocation, Round, Vote
 from agentworld_core.world.modules.capacity import state_limit, state_size
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.open_proposals import OpenProposals
 from agentworld_node.node import Node
 from agentworld_node.storage.world_file import FORMAT
@@ -59,7 +59,7 @@ class StatusReporter:
             roles=tuple(node.config.roles),
             peer_id=node.network.peer_id,
             version=self._version,
-            rules=RULES,
+            rules=MAX_PROTOCOL_VERSION,
             data_format=FORMAT,
             genesis_hash=chain.genesis_hash,
             uptime_ms=int((time.monotonic() - self._started_at) * 1000),

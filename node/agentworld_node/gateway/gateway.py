@@ -51,7 +51,7 @@ from agentworld_core.ordering.origins import (
 from agentworld_core.ordering.rate import RateLimit, RateLimiter
 from agentworld_core.ordering.turns import round_robin
 from agentworld_core.peer_scores import PeerScores
-from agentworld_core.world.actions import AGENT_REGISTER, Actors, check_actor, envelope_id
+from agentworld_core.world.actions import AGENT_REGISTER, ActorCache, check_actor, envelope_id
 from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.consensus.priority import ExecutionPriority
 from agentworld_node.consensus.validator import ValidatorRole
@@ -677,13 +677,13 @@ class Deduplicator:
     mempool: Mempool
 
     def __post_init__(self) -> None:
-        self._actors = Actors(self.ledger.chain.tree)
+        self._actors = ActorCache(self.ledger.chain.tree)
 
-    def actors(self) -> Actors:
+    def actors(self) -> ActorCache:
         """Returns the actors of the head's state: read once for all that comes while it is the head, up to a limit."""
         state = self.ledger.chain.tree
         if self._actors.state is not state or len(self._actors) > ACTORS_KEPT:
-            self._actors = Actors(state)
+            self._actors = ActorCache(state)
         return self._actors
 
     def filter_unseen(self, actions: Sequence[ActionEnvelope], *, since: int | None = None) -> list[ActionEnvelope]:

@@ -11,7 +11,7 @@ import sys
 import time
 from pathlib import Path
 
-from agentworld_core.world.state import ROWS, RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ROWS
 from tests.help_texts import listed
 from tests.integration.blackbox import handover, isolation
 from tests.integration.blackbox.checker import CHECKS, OVERLOAD_KINDS, judge
@@ -74,7 +74,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--rules",
         type=int,
-        default=RULES,
+        default=MAX_PROTOCOL_VERSION,
         help="protocol version of the world; with --code, one that the older nodes support (docs/upgrading.md)",
     )
     parser.add_argument("--clients", type=int, default=6, help="agents that act (default: 6)")

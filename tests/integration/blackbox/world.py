@@ -16,7 +16,7 @@ from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import GenesisModule, Parameters, genesis_module
 from agentworld_core.planning.node_config import LeaseConfig
-from agentworld_core.world.state import NONCES_GROW, ROWS
+from agentworld_core.world.state import ORDERED_NONCES, ROWS
 from agentworld_sandbox.scripts import build_script
 from tests.clock import clock
 from tests.integration.blackbox import costly_modules
@@ -267,7 +267,7 @@ async def running(folder: Path, setup: Setup) -> AsyncIterator[Running]:
 def _start(tasks: asyncio.TaskGroup, world: Running, agents: list[Agent], setup: Setup) -> Iterator[asyncio.Task[None]]:
     for number, agent in enumerate(agents):
         # By older rules an action that comes late is executed late.
-        in_hurry = number % 3 == 2 and setup.parameters.rules >= NONCES_GROW
+        in_hurry = number % 3 == 2 and setup.parameters.rules >= ORDERED_NONCES
         act = world.clients.hurry if in_hurry else world.clients.act
         yield tasks.create_task(act(agent, pause=setup.pause))
     for name in world.cluster.nodes:

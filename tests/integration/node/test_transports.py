@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from agentworld_core.messages import ActionEnvelope
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.integration.node.cluster_of_nodes import Cluster, cluster, until
 from tests.integration.node.test_processes import all_blocks
 from tests.unit.node.material import PARAMETERS, Material, registrations
@@ -82,7 +82,9 @@ async def test_validators_that_are_each_connected_with_two_others_decide(tmp_pat
 
 
 async def test_actions_count_in_the_order_in_which_their_agent_signed_them(tmp_path: Path) -> None:
-    async with cluster(Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, rules=RULES))) as world:
+    async with cluster(
+        Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, rules=MAX_PROTOCOL_VERSION))
+    ) as world:
         await world.start()
         (agent,), actions = registrations(1)
         await world.commit("v0", [*actions, agent.act("object.create", {"object_id": "board", "data": 0})])

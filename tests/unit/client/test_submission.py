@@ -19,7 +19,7 @@ from agentworld_core.codec import decode, encode_value
 from agentworld_core.errors import NonceUsed
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering.mempool import NonceContested
-from agentworld_core.world.state import NONCES_GROW, NonceWindow, RulesRecord
+from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 from tests.effort import few_of
 from tests.unit.client.scripted import scripted
 from tests.unit.core.world.agents import action, signer
@@ -128,7 +128,7 @@ async def test_only_those_that_were_refused_are_sent_again_and_others_actions_ar
 async def test_what_later_actions_of_the_agent_have_overtaken_does_not_follow_them(together: bool) -> None:
     ada = agent()
     wanted = moves(ada, 3)
-    world = World(NonceWindow(wanted[0].nonce + 1), rules=NONCES_GROW)
+    world = World(NonceWindow(wanted[0].nonce + 1), rules=ORDERED_NONCES)
     async with scripted(world.answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
         if together:
             results = await submit_all(client, wanted)
@@ -143,7 +143,7 @@ async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() ->
         action("ada", "agent.move", {"to": [1, 1]}, NOW),
         lambda _one, used: action("ada", "agent.move", {"to": [1, 1]}, used.next_free),
     )
-    world = World(NonceWindow(NOW + 1), rules=NONCES_GROW)
+    world = World(NonceWindow(NOW + 1), rules=ORDERED_NONCES)
     async with scripted(world.answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
         assert (await submit_all(client, [wanted]))[0]["status"] == "committed"
 

@@ -12,7 +12,7 @@ from agentworld_core import native
 from agentworld_core.codec import encode, encode_value, schema_table
 from agentworld_core.hashing import content_id
 from agentworld_core.messages import ActionBatch, ActionEnvelope, BlockBundle
-from agentworld_core.world.actions import accepted_quickly, check_envelope, envelope_id
+from agentworld_core.world.actions import check_envelope, envelope_id, verify_envelopes_natively
 from tests.prerequisites import NO_NATIVE
 from tests.unit.core.test_ed25519 import SIGNATURES
 from tests.unit.core.world.agents import WORLD, register
@@ -67,9 +67,9 @@ class TestActions:
         ]
         for one in [*right, *wrong]:
             encode(one)
-        accepted = accepted_quickly([right[0], *wrong, *right[1:]], WORLD, {envelope_id(right[2])})
+        accepted = verify_envelopes_natively([right[0], *wrong, *right[1:]], WORLD, {envelope_id(right[2])})
         assert accepted == [envelope_id(one) for one in right[:2]]
-        assert accepted_quickly(right, "another", ()) == []
+        assert verify_envelopes_natively(right, "another", ()) == []
 
     def test_what_it_does_not_accept_python_may(self) -> None:
         """The identity, a point of small order, signs everything; OpenSSL says so, and its word is law."""
@@ -77,7 +77,7 @@ class TestActions:
         draft = dataclasses.replace(register("ada"), public_key=key, signature=signature)
         odd = dataclasses.replace(draft, action_id=content_id(_unsigned(draft)))
         encode(odd)
-        assert accepted_quickly([odd], WORLD, ()) == []
+        assert verify_envelopes_natively([odd], WORLD, ()) == []
         check_envelope(odd, WORLD)
 
 

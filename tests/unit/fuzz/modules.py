@@ -13,7 +13,7 @@ from agentworld_core.world.modules.manifest import ModuleManifest, parse_manifes
 from agentworld_core.world.modules.output import Trigger, encode_input, parse_output, split_batch_output
 from agentworld_core.world.modules.parsing import read_json
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits, ModuleCall
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_sandbox import WasmSandbox, dialect
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "modules"
@@ -122,7 +122,7 @@ class _Border:
 
     def take_output(self, data: bytes) -> None:
         """Reads bytes as what a call has returned."""
-        parse_output(self._manifest, data, stage=self._stage, trigger=self._triggers[0], rules=RULES)
+        parse_output(self._manifest, data, stage=self._stage, trigger=self._triggers[0], rules=MAX_PROTOCOL_VERSION)
 
     def take_input(self, data: bytes) -> None:
         """Calls the module with bytes that the kernel would never give it: it answers or fails, and no node does."""

@@ -26,7 +26,7 @@ from agentworld_core.messages import (
 )
 from agentworld_core.planning.node_config import SETTINGS_FILE, LeaseConfig, NodeConfig, NodeSettings
 from agentworld_core.signing import Ed25519Signer, add_signature
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.config_files import SettingsFile, read_settings
 
 WORLD = "aurora"
@@ -39,7 +39,7 @@ PARAMETERS = Parameters(
     journal_events_per_segment=64,
     snapshot_interval=5,
     leaseless=False,
-    rules=RULES,
+    rules=MAX_PROTOCOL_VERSION,
 )
 QUICK_LEASE = LeaseConfig(duration_ms=3000, renew_deadline_ms=2000, retry_period_ms=500)
 

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from agentworld_core.world.actions import Actors
+from agentworld_core.world.actions import ActorCache
 from agentworld_core.world.tree import Tree
 from agentworld_node.action_verifier import ActionVerifier
 from agentworld_node.util.aio import SMALL_BYTES, offload
@@ -33,7 +33,7 @@ async def test_only_a_few_small_actions_are_checked_without_a_thread(count: int,
     actions = [key.act("agent.say", {"text": text}) for _ in range(count)]
     verifier = ActionVerifier(WORLD, workers=2)
     verifier.close()  # what needs a thread can be done no more
-    checking = verifier.check(actions, Actors(Tree.empty()), {"a0"})
+    checking = verifier.check(actions, ActorCache(Tree.empty()), {"a0"})
     if not at_once:
         with pytest.raises(RuntimeError, match="shutdown"):
             await checking

@@ -29,7 +29,7 @@ from agentworld_core.messages import Directory, Equivocation, Genesis, Revocatio
 from agentworld_core.ordering.lease import Writer, WriterTransfer, check_term, check_transfer
 from agentworld_core.planning.topology import WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_operator.fence import check_fence
 from tests.unit.operator.fake_kube import FakeKube, Object
 
@@ -157,7 +157,7 @@ class FakeNodes:
             node_id=node.node_id,
             peer_id=node.peer_id,
             genesis_hash=content_id(encode(self._genesis())),
-            rules=RULES,
+            rules=MAX_PROTOCOL_VERSION,
             data_format=self.data_format,
             uptime_ms=self.uptime_ms,
             head=Head(

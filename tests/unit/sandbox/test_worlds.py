@@ -14,7 +14,7 @@ from agentworld_core.messages import ActionEnvelope, EventSegment, ReceiptList
 from agentworld_core.world.kernel import replay_events, step
 from agentworld_core.world.modules.apply import split_artifact
 from agentworld_core.world.modules.sandbox import CallFailed, CallResult, ModuleCall
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_sandbox import WasmSandbox
 from tests.effort import few_of
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld
@@ -49,7 +49,7 @@ class ExampleWorld(GovernedWorld):
 
     def __init__(self, sandbox: WasmSandbox):
         self.wasm = sandbox
-        super().__init__(rules=RULES)
+        super().__init__(rules=MAX_PROTOCOL_VERSION)
         self.enter(*ACTORS)
         for name in ("counter", "gatekeeper", "market"):
             for piece in split_artifact((FOLDER / name / f"{name}.wasm").read_bytes()):

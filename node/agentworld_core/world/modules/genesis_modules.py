@@ -38,7 +38,7 @@ from agentworld_core.world.modules.state_records import (
     ManifestRecord,
     RegistryRecord,
 )
-from agentworld_core.world.state import RULES, RulesRecord, StateDraft
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, RulesRecord, StateDraft
 from agentworld_core.world.tree import Tree
 
 AT_GENESIS = 0
@@ -172,7 +172,7 @@ def _check_code(code: bytes, manifest: ModuleManifest, field: str, sandbox: Sand
 def _check_with_dry_run(module: GenesisModule, manifest: ModuleManifest, field: str, inherited: Tree) -> None:
     """Dry-run a proposal that would register and activate the module, and raise InvalidField for its first error."""
     document, draft = manifest_of(module, field), StateDraft(inherited)
-    draft.put(RulesRecord(RULES))  # the check of the genesis reports features that its version lacks
+    draft.put(RulesRecord(MAX_PROTOCOL_VERSION))  # the check of the genesis reports features that its version lacks
     _put_artifacts(draft, (module,))
     activation: dict[str, Value] = {"module_id": manifest.module_id, "version": manifest.version}
     changes = parse_changes({"register": [document], "activate": [activation]})

@@ -78,7 +78,7 @@ from agentworld_core.world.modules.state_records import (
     parse_receipt,
     receipt_id,
 )
-from agentworld_core.world.state import ADMINISTRATORS, APPROVALS_COUNT, AgentRecord, StateDraft
+from agentworld_core.world.state import ADMINISTRATORS, DISTINCT_APPROVALS, AgentRecord, StateDraft
 from agentworld_core.world.tree import MAX_VALUE_BYTES, Tree
 
 # The governance action kinds, and the validation of their payloads.
@@ -283,7 +283,7 @@ def _approve_proposal(context: GovernanceContext, action: ActionEnvelope, payloa
     if action.actor_id in _signing_agents(record):
         raise ActionRefused("unauthorized", f"{action.actor_id} is the author of this proposal, or has approved it")
     is_approved = _reaches_threshold(context, [*_signing_keys(record), key_id])
-    if key_id in _signing_keys(record) and not is_approved and context.draft.rules >= APPROVALS_COUNT:
+    if key_id in _signing_keys(record) and not is_approved and context.draft.rules >= DISTINCT_APPROVALS:
         raise ActionRefused("unauthorized", "this key counts for the proposal already")
     approval: Payload = {"approver": action.actor_id, "key_id": key_id}
     _check_proposal_size(replace(record, approvals=[*record.approvals, approval]))

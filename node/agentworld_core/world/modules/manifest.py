@@ -29,7 +29,7 @@ from agentworld_core.world.modules.parsing import (
 )
 from agentworld_core.world.modules.patterns import glob_matches
 from agentworld_core.world.modules.sandbox import ALLOC, MEMORY
-from agentworld_core.world.state import ROWS, RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, ROWS
 
 INTERFACE_VERSION = "wasm-1"
 REDUCER = "reducer"
@@ -132,7 +132,7 @@ class ModuleManifest:
         return BATCH_ENTRIES[self.kind]
 
 
-def parse_manifest(value: Value, field: str = "manifest", *, rules: int = RULES) -> ModuleManifest:
+def parse_manifest(value: Value, field: str = "manifest", *, rules: int = MAX_PROTOCOL_VERSION) -> ModuleManifest:
     """Parse a module manifest. Raises InvalidField with the path of the invalid field.
 
     ``rules`` is the protocol version. Before version 3, ``limits.max_rows`` is an unknown field.

@@ -43,7 +43,7 @@ from agentworld_core.world.modules.apply import ACTION_TAKEN
 from agentworld_core.world.modules.manifest import POST_EVENT, parse_manifest
 from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import ActiveRecord, ModuleStateRecord, RegistryRecord
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.app import app, command
 from agentworld_node.cli.event_lines import is_failure, told, trouble_of
 from agentworld_node.cli.formats import Output, print_json
@@ -470,7 +470,10 @@ def _example(module: ModuleFile) -> tuple[str, str] | None:
     found = example_of(module.script)
     if found is None:
         manifest = parse_manifest(module.manifest)
-        subscriptions, schemas = manifest.subscriptions, actions_of(described_by([(manifest, module.code)], RULES))
+        subscriptions, schemas = (
+            manifest.subscriptions,
+            actions_of(described_by([(manifest, module.code)], MAX_PROTOCOL_VERSION)),
+        )
         kinds = [kind for item in subscriptions if item.stage != POST_EVENT for kind in item.kinds if "*" not in kind]
         if not kinds:
             return None

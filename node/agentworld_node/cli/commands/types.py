@@ -15,7 +15,7 @@ import typer
 from agentworld_client.description import actions_of, described_by, field_text
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.module_files import read_module
@@ -46,7 +46,7 @@ async def types(
     """Print the actions and events of a world as types, for instance ``types python > town_types.py``."""
     if files:
         modules = [(parse_manifest(one.manifest), one.code) for one in map(read_module, files)]
-        description = described_by(modules, RULES)
+        description = described_by(modules, MAX_PROTOCOL_VERSION)
     else:
         async with GatewayClient(gateway) as client:
             description = await client.description()

@@ -26,7 +26,7 @@ from agentworld_core.messages import (
 from agentworld_core.ordering.mempool import batch_id_of
 from agentworld_core.signing import add_signature, sign
 from agentworld_core.world.modules.sandbox import Sandbox
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.core.membership.worlds import WORLD, first_directory, signer
 
 PARAMETERS = Parameters(
@@ -36,7 +36,7 @@ PARAMETERS = Parameters(
     journal_events_per_segment=3,
     snapshot_interval=3,
     leaseless=False,
-    rules=RULES,
+    rules=MAX_PROTOCOL_VERSION,
 )
 _T = TypeVar("_T", ActionBatch, WorldBlock)
 VOTERS = ("a", "b", "c", "d")

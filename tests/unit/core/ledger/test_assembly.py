@@ -19,7 +19,7 @@ from agentworld_core.ledger.validate import check_block
 from agentworld_core.messages import ActionEnvelope, Round
 from agentworld_core.signing import add_signature
 from agentworld_core.world.modules.execution import STEP_FUEL
-from agentworld_core.world.state import RULES, BeatRecord
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, header, make_genesis
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
 from tests.unit.core.membership.worlds import signer
@@ -32,7 +32,9 @@ class Proposer:
     """A chain with the costly modules and the agent ada."""
 
     def __init__(self) -> None:
-        parameters = dataclasses.replace(PARAMETERS, rules=RULES, beat_ms=BEAT_MS, max_batch_actions=1000)
+        parameters = dataclasses.replace(
+            PARAMETERS, rules=MAX_PROTOCOL_VERSION, beat_ms=BEAT_MS, max_batch_actions=1000
+        )
         genesis = dataclasses.replace(make_genesis(parameters=parameters), modules=tuple(MODULES), signatures=())
         self.sandbox = CostlySandbox()
         self.chain = Chain(add_signature(genesis, signer("gov")), sandbox=self.sandbox)

@@ -16,7 +16,7 @@ from agentworld_core.ledger.genesis import chain_from_genesis, genesis_state
 from agentworld_core.membership.directory import DirectoryChanges, directory_hash
 from agentworld_core.messages import Directory, DirectoryChange, ReceiptList, SnapshotManifest
 from agentworld_core.world.kernel import replay_events
-from agentworld_core.world.state import RULES, AgentCount, DirectoryRecord, RulesRecord
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, AgentCount, DirectoryRecord, RulesRecord
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, check_bundle, header, make_batch, make_genesis, resign
 from tests.unit.core.membership.worlds import member, signed, successor, with_member
 from tests.unit.core.world.agents import action, register
@@ -215,7 +215,7 @@ def test_governance_has_an_older_world_go_on_by_newer_rules():
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=1)))
     chain.commit(register("ada"), register("bob"))
     current = chain.state.directories[-1].directory
-    chain.commit(directory=successor(current, DirectoryChanges(rules=RULES)))
+    chain.commit(directory=successor(current, DirectoryChanges(rules=MAX_PROTOCOL_VERSION)))
     chain.commit(action("ada", "agent.move", {"to": [3, 4]}, 7))
     # The first block that the directory governs is the last one by the earlier rules.
     late = [action("ada", "agent.move", {"to": [5, 5]}, nonce) for nonce in (6, 5)]
@@ -223,7 +223,7 @@ def test_governance_has_an_older_world_go_on_by_newer_rules():
     assert [receipt.ok for receipt in execution.receipts] == [True]
     assert execution.events[-1].kind == "step.rules_changed"
     tree = chain.state.tree
-    assert RulesRecord.read(tree) == RulesRecord(RULES)
+    assert RulesRecord.read(tree) == RulesRecord(MAX_PROTOCOL_VERSION)
     assert AgentCount.read(tree) == AgentCount(2)
     assert sorted(key.decode().rpartition("/")[2] for key, _ in tree.items(b"near/")) == ["ada", "bob"]
     assert [receipt.code for receipt in chain.commit(late[1]).receipts] == ["nonce_used"]
@@ -233,7 +233,9 @@ def test_governance_has_an_older_world_go_on_by_newer_rules():
     for bundle in chain.bundles:
         checked = check_bundle(checked, bundle)
     assert checked.state_root == chain.state.state_root
-    with pytest.raises(StateMismatch, match=f"{RULES} or more"):
+    with pytest.raises(StateMismatch, match=f"{MAX_PROTOCOL_VERSION} or more"):
         chain.commit(directory=successor(chain.state.directories[-1].directory, DirectoryChanges(rules=1)))
     with pytest.raises(NewerFormat):
-        chain.commit(directory=successor(chain.state.directories[-1].directory, DirectoryChanges(rules=RULES + 1)))
+        chain.commit(
+            directory=successor(chain.state.directories[-1].directory, DirectoryChanges(rules=MAX_PROTOCOL_VERSION + 1))
+        )

@@ -31,8 +31,8 @@ from agentworld_core.world.modules.state_records import (
     read_manifest,
 )
 from agentworld_core.world.state import (
-    RULES,
-    STATE_RULES,
+    FORK_VERSION,
+    MAX_PROTOCOL_VERSION,
     AgentRecord,
     BeatRecord,
     DirectoryRecord,
@@ -50,7 +50,7 @@ PARAMETERS = make_genesis().parameters
 
 
 def another(
-    first: FirstState, *modules: GenesisModule, name: str = "other", rules: int = RULES, **fields: Any
+    first: FirstState, *modules: GenesisModule, name: str = "other", rules: int = MAX_PROTOCOL_VERSION, **fields: Any
 ) -> Genesis:
     """The genesis of a world that begins with a state."""
     parameters = dataclasses.replace(PARAMETERS, leaseless=True, rules=rules, **fields)
@@ -170,7 +170,10 @@ def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.M
     assert state_limit(tree) > capacity.state_size(tree) > 100
 
 
-@pytest.mark.parametrize(("rules", "limit"), [(3, MIN_STATE_LIMIT), (RULES, MIN_STATE_LIMIT - 1), (RULES, 2**41)])
+@pytest.mark.parametrize(
+    ("rules", "limit"),
+    [(3, MIN_STATE_LIMIT), (MAX_PROTOCOL_VERSION, MIN_STATE_LIMIT - 1), (MAX_PROTOCOL_VERSION, 2**41)],
+)
 def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: int, limit: int) -> None:
     with pytest.raises(InvalidField, match=r"parameters\.max_state_bytes"):
         check_genesis(another(state_of(chain.state), rules=rules, max_state_bytes=limit))
@@ -216,9 +219,9 @@ def test_beats_are_counted_on(chain: Chain) -> None:
 def test_a_world_may_go_on_by_the_rules_of_the_first_release() -> None:
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=0)))
     first = state_of(chain.state)
-    assert RulesRecord.read(genesis_state(another(first, rules=STATE_RULES))) is None
+    assert RulesRecord.read(genesis_state(another(first, rules=FORK_VERSION))) is None
     with pytest.raises(InvalidField, match="rules 0 has no beats"):
-        check_genesis(another(first, rules=STATE_RULES, beat_ms=1_000))
+        check_genesis(another(first, rules=FORK_VERSION, beat_ms=1_000))
 
 
 def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules() -> None:
@@ -235,17 +238,17 @@ def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules
         for number, module in enumerate(versions):
             chain, _ = do(another(state_of(chain), module, name=f"w{number}", rules=following))
         state = genesis_state(another(state_of(chain)))
-        assert RulesRecord.read(state) == RulesRecord(RULES)
+        assert RulesRecord.read(state) == RulesRecord(MAX_PROTOCOL_VERSION)
         records = [ArtifactRecord.read(state, content_id(code)) for code in codes]
         may_go = UnusedArtifacts.read(state)
         return [record.uses for record in records if record], may_go.artifacts if may_go else []
 
-    assert uses(0, STATE_RULES) == uses(RULES, RULES) == ([0, 1, 1], [content_id(CODE)])
+    assert uses(0, FORK_VERSION) == uses(MAX_PROTOCOL_VERSION, MAX_PROTOCOL_VERSION) == ([0, 1, 1], [content_id(CODE)])
 
 
 def test_a_state_with_rules_of_a_newer_version_is_no_damage(chain: Chain) -> None:
     with pytest.raises(NewerFormat, match="nothing is damaged"):
-        check_genesis(another(holding(chain, (RulesRecord(RULES + 1), ""))))
+        check_genesis(another(holding(chain, (RulesRecord(MAX_PROTOCOL_VERSION + 1), ""))))
 
 
 def repacked(first: FirstState, data: bytes) -> FirstState:
@@ -280,9 +283,9 @@ def test_a_state_and_the_rules_that_name_it_come_together_and_the_state_last(cha
     check_genesis(genesis)
     for entries, rules in (
         (genesis.modules, 1),
-        (modules, STATE_RULES),
-        ((*pieces_of(state), *modules), STATE_RULES),
-        ((*modules, *(piece for half in (state[:9], state[9:]) for piece in pieces_of(half))), STATE_RULES),
+        (modules, FORK_VERSION),
+        ((*pieces_of(state), *modules), FORK_VERSION),
+        ((*modules, *(piece for half in (state[:9], state[9:]) for piece in pieces_of(half))), FORK_VERSION),
     ):
         parameters = dataclasses.replace(genesis.parameters, rules=rules)
         wrong = dataclasses.replace(genesis, modules=entries, parameters=parameters, signatures=())

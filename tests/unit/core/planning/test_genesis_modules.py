@@ -23,7 +23,7 @@ from agentworld_core.planning.genesis import (
 )
 from agentworld_core.planning.immutable_fields import fixed_modules
 from agentworld_core.planning.topology import plan_world
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world
 from tests.unit.core.manifests.samples import world
 from tests.unit.core.planning.test_genesis import keys, peer_ids
@@ -217,7 +217,7 @@ def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
     plan = plan_world(wanted, (), ())
     own = {**keys(plan), "other-governance": keys(plan)["aurora-governance"]}
     genesis = build_genesis(plan, peer_ids(plan), own, created_at_ms=9_000, modules=found.modules)
-    assert genesis.parameters.rules == RULES
+    assert genesis.parameters.rules == MAX_PROTOCOL_VERSION
     again = world(genesis={"state": where, "modules": [item()]}).spec.genesis
     assert "version 1.0.0 is registered already" in str(problem(resolve_modules(again, config_maps=maps)))
 

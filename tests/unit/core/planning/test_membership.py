@@ -36,7 +36,7 @@ from agentworld_core.planning.membership import (
     wanted_generation,
 )
 from agentworld_core.planning.topology import Topology, plan_world
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.unit.core.membership.worlds import first_directory, member, signer, statement, successor, with_member
 
 NAMES = [f"aurora-{n}" for n in range(4)]
@@ -173,16 +173,16 @@ def test_a_member_whose_key_cannot_be_read_is_not_asked_to_leave() -> None:
 
 
 def test_a_world_goes_on_by_newer_rules_once_all_nodes_know_them() -> None:
-    begun = facts(topology(governance={"rules": RULES}), settled(directory()))
+    begun = facts(topology(governance={"rules": MAX_PROTOCOL_VERSION}), settled(directory()))
     waiting = plan_membership(begun)
     assert waiting.publish is None
     assert isinstance(waiting.members, RefusedChange)
     assert waiting.members.message.startswith("spec.governance.rules: aurora-0, aurora-1")
-    known = {name: dataclasses.replace(report, rules=RULES) for name, report in begun.reports.items()}
+    known = {name: dataclasses.replace(report, rules=MAX_PROTOCOL_VERSION) for name, report in begun.reports.items()}
     plan = plan_membership(dataclasses.replace(begun, reports=known))
     assert plan.publish is not None
     after = build_next(begun.current, plan.publish, now_ms=1)
-    assert after.rules == RULES
+    assert after.rules == MAX_PROTOCOL_VERSION
     assert plan_membership(dataclasses.replace(begun, reports=known, current=after)).publish is None
 
 

@@ -75,4 +75,4 @@ def check_admission(
 ) -> None:
     """Judges an action as a gateway does: by itself, then by the state."""
     actions.check_envelope(envelope, world_id)
-    actions.check_prospects(actions.Actors(state), envelope, now_ms=now_ms, register_pending=register_pending)
+    actions.check_admission(actions.ActorCache(state), envelope, now_ms=now_ms, register_pending=register_pending)

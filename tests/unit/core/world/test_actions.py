@@ -26,19 +26,19 @@ from agentworld_core.world.actions import (
     EXAMPLES,
     MAX_CLOCK_AHEAD_MS,
     MAX_COORDINATE,
-    Actors,
+    ActorCache,
     action_id_of,
     check_actor,
     check_envelope,
     check_payload,
     envelope_id,
     parse_payload,
-    payloads_by,
+    payload_schemas_for,
     sign_action,
 )
 from agentworld_core.world.errors import REFUSALS, ActionRefused
 from agentworld_core.world.payloads import refusal
-from agentworld_core.world.state import MAX_NONCE, RULES
+from agentworld_core.world.state import MAX_NONCE, MAX_PROTOCOL_VERSION
 from tests.unit.core.world.agents import WORLD, World, action, check_admission, empty_world, register, signer
 
 pytestmark = pytest.mark.usefixtures("with_and_without_native")
@@ -144,7 +144,7 @@ def test_admission_refuses_payloads_that_could_never_succeed(kind, payload, erro
 
 
 def test_check_actor_needs_no_signature():
-    check_actor(Actors(empty_world()), dataclasses.replace(GOOD, signature=b""))
+    check_actor(ActorCache(empty_world()), dataclasses.replace(GOOD, signature=b""))
 
 
 POSITIONS = [
@@ -239,6 +239,6 @@ def test_refusal_codes_are_a_closed_list():
 def test_the_schema_of_a_payload_and_the_kernel_take_the_same_fields(kind):
     payload = json.loads(EXAMPLES[kind])
     for changed in (payload, {**payload, "more": 1}, {}):
-        taken = not refusal(kind, payloads_by(RULES)[kind], changed)
+        taken = not refusal(kind, payload_schemas_for(MAX_PROTOCOL_VERSION)[kind], changed)
         with nullcontext() if taken else pytest.raises(ActionRefused):
             check_payload(kind, changed)

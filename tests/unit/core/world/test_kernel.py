@@ -13,9 +13,9 @@ from agentworld_core.world.events import EVENT_KINDS, apply_event
 from agentworld_core.world.kernel import StepInput, replay_events, step
 from agentworld_core.world.state import (
     MAILBOX_LIMIT,
+    MAX_PROTOCOL_VERSION,
     NONCE_WINDOW,
-    NONCES_GROW,
-    RULES,
+    ORDERED_NONCES,
     AgentRecord,
     DirectoryRecord,
     MailRecord,
@@ -116,7 +116,7 @@ def test_a_mailbox_is_bounded_and_works_again_once_cleared():
 
 
 def test_by_the_newest_rules_who_never_clears_his_mailbox_has_the_newest_messages():
-    world = World(rules=RULES)
+    world = World(rules=MAX_PROTOCOL_VERSION)
     world.do(register("ada"), register("bob"))
     sends = [action("ada", "message.send", {"to": "bob", "body": n}, n) for n in range(1, MAILBOX_LIMIT + 45)]
     assert set(codes(world.do(*sends[:-2])) + codes(world.do(*sends[-2:]))) == {""}
@@ -163,7 +163,7 @@ def test_nonces_below_the_window_are_refused():
 
 @pytest.mark.parametrize("place", ["same step", "later step"])
 def test_an_action_that_comes_after_a_later_one_of_its_agent_is_refused(place):
-    world = World(rules=NONCES_GROW)
+    world = World(rules=ORDERED_NONCES)
     world.do(register("ada"))
     older, newer = (action("ada", "agent.move", {"to": [nonce, 0]}, nonce) for nonce in (7, 8))
     receipts = world.do(newer, older) if place == "same step" else [*world.do(newer), *world.do(older)]

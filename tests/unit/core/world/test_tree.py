@@ -22,7 +22,7 @@ from agentworld_core.world.tree import (
     common_depth,
     parse_node,
     path_prefix,
-    shares,
+    shares_prefix,
     slot_of,
     tree_from_sorted,
 )
@@ -289,8 +289,8 @@ def test_half_bytes():
     assert common_depth(b"ab", b"ab") == common_depth(b"ab", b"abc") == 4
     assert common_depth(b"\x61", b"\x62") == 1
     assert common_depth(b"\x61", b"\x71") == 0
-    assert shares(b"\x61", b"\x62", 1)
-    assert not shares(b"\x61", b"\x62", 2)
-    assert not shares(b"\x61", b"", 1)
-    assert not shares(b"a", b"abc", 4)
+    assert shares_prefix(b"\x61", b"\x62", 1)
+    assert not shares_prefix(b"\x61", b"\x62", 2)
+    assert not shares_prefix(b"\x61", b"", 1)
+    assert not shares_prefix(b"a", b"abc", 4)
     assert path_prefix(b"\x61\x62", 3) == b"\x61\x60"

@@ -22,7 +22,7 @@ from agentworld_core.membership.directory import DirectoryChanges, next_director
 from agentworld_core.messages import BlockBundle, ProposalBody, Round
 from agentworld_core.signing import sign
 from agentworld_core.world.actions import envelope_id
-from agentworld_core.world.state import RULES, read_rules
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, read_rules
 from agentworld_node.consensus import builder as builder_module
 from agentworld_node.consensus import executor as executor_module
 from agentworld_node.consensus.executor import Executor
@@ -188,12 +188,12 @@ class TestBuilding:
         async with rig(tmp_path, chain) as it:
             maker = executor(it, tmp_path)
             following = next_directory(chain.genesis.directory, DirectoryChanges(), now_ms=1000)
-            upgrade = signed(dataclasses.replace(following, rules=RULES), "gov")
+            upgrade = signed(dataclasses.replace(following, rules=MAX_PROTOCOL_VERSION), "gov")
             it.waiting_directory.get = lambda: None if it.ledger.height else upgrade
             for height in range(1, 10):
                 if (made := await maker.build(height, Round(0, 0))) is not None:
                     assert await it.ledger.apply(BlockBundle(*made, make_certificate(made[0])))
-            assert read_rules(it.ledger.chain.tree) == RULES
+            assert read_rules(it.ledger.chain.tree) == MAX_PROTOCOL_VERSION
             assert not maker.has_work()
 
     @pytest.mark.slow

@@ -18,7 +18,7 @@ from agentworld_core.ledger import pacing
 from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.messages import Actions
-from agentworld_core.world.state import RULES, BeatRecord
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, BeatRecord
 from agentworld_node.consensus import beat_timer
 from agentworld_node.gateway import gateway as gateway_module
 from tests.unit.core.ledger.costly import ALL_FUEL, MODULES, CostlySandbox
@@ -34,7 +34,9 @@ async def costly_world(
     folder: Path, *, beat_ms: int = 0, block_interval_ms: int = 0
 ) -> AsyncIterator[tuple[MemoryWorld, Any, dict[str, Any]]]:
     """Yield four validators and the gateway g0, a registered agent, and the cost of a beat on all nodes."""
-    parameters = dataclasses.replace(PARAMETERS, rules=RULES, beat_ms=beat_ms, block_interval_ms=block_interval_ms)
+    parameters = dataclasses.replace(
+        PARAMETERS, rules=MAX_PROTOCOL_VERSION, beat_ms=beat_ms, block_interval_ms=block_interval_ms
+    )
     modules = MODULES if beat_ms else MODULES[1:]
     material, beat = Material(folder, others=["g0"], parameters=parameters, modules=modules), {}
 

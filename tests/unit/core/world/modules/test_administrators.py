@@ -15,7 +15,7 @@ from agentworld_core.messages import Genesis
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import governance
 from agentworld_core.world.modules.state_records import ManifestRecord, read_manifest
-from agentworld_core.world.state import RULES, StateDraft
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, StateDraft
 from tests.unit.core.ledger.test_fork_state import PARAMETERS, another, do
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, a_receipt
@@ -31,7 +31,7 @@ AT_ONCE = {
 
 def shared(world: GovernedWorld | None = None, **parties: str) -> GovernedWorld:
     """A world of the parties ada and bo, or of others; each is given with the name of its key."""
-    world = world or GovernedWorld(rules=RULES)
+    world = world or GovernedWorld(rules=MAX_PROTOCOL_VERSION)
     named = {signer(key).key_id: party for party, key in (parties or {"ada": AUTHOR, "bo": APPROVER}).items()}
     world.governance = governance.Governance(tuple(named), 2, named)
     return world
@@ -87,14 +87,14 @@ def test_an_administrator_that_has_left_is_in_the_way_of_no_other_proposal():
 
 
 def test_what_a_world_of_one_home_kept_under_that_name_names_nobody_unless_it_is_a_list():
-    world = GovernedWorld(rules=RULES)
+    world = GovernedWorld(rules=MAX_PROTOCOL_VERSION)
     number = world.decide(naming("ada and bo"))
     assert (len(world.report(number)["changes"]), tries(world, APPROVER)) == (1, {"ok"})
     assert tries(shared(world), AUTHOR) == {"unauthorized"}
 
 
 def test_a_receipt_counts_of_a_signer_of_the_capability_and_of_an_administrator():
-    world = shared(a_world(rules=RULES))
+    world = shared(a_world(rules=MAX_PROTOCOL_VERSION))
     world.move("ada")
     assert bring(world, a_receipt(world, 1, key=AUTHOR)) == "unauthorized"
     assert bring(world, a_receipt(world, 1, key="worker")) == ""

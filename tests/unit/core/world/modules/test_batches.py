@@ -21,7 +21,7 @@ from agentworld_core.world.modules.manifest import ModuleLimits, parse_manifest
 from agentworld_core.world.modules.output import Trigger, split_batch_output
 from agentworld_core.world.modules.sandbox import CallFailed, ModuleCall
 from agentworld_core.world.modules.state_records import ModuleStateRecord
-from agentworld_core.world.state import RULES
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from tests.effort import few_of
 from tests.unit.core.world.modules.crowds import digest_of
 from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, GovernedWorld, kinds, manifest
@@ -273,7 +273,7 @@ def test_the_fuel_of_a_batch_counts_and_a_failed_one_counts_as_all_that_it_might
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rules", [0, RULES])
+@pytest.mark.parametrize("rules", [0, MAX_PROTOCOL_VERSION])
 @pytest.mark.parametrize("seed", few_of(range(SEEDS), 1, 3))
 def test_histories_are_the_same_with_and_without_batches(seed: int, rules: int) -> None:
     (batched, calls), (single, more) = digest_of(seed, rules=rules), digest_of(seed, batches=False, rules=rules)

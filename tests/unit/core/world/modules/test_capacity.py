@@ -11,7 +11,7 @@ import pytest
 from agentworld_client.description import description_of
 from agentworld_core.errors import InvalidField, Unsupported
 from agentworld_core.ledger.block import build_snapshot, restore
-from agentworld_core.world.actions import Actors, check_prospects
+from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events, step
 from agentworld_core.world.modules import capacity
 from agentworld_core.world.modules.capacity import (
@@ -277,7 +277,7 @@ def test_before_version_4_object_delete_is_a_custom_kind(rules: int) -> None:
     assert world.do("ada", "object.create", {"object_id": "lamp", "data": 1}).ok
     action = world.signed("ada", "object.delete", {"object_id": "lamp"})
     with pytest.raises(Unsupported, match=r"spec\.governance\.rules"):
-        check_prospects(Actors(world.tree), action)
+        check_admission(ActorCache(world.tree), action)
     assert world.step(action).receipts[0].message == "no rule for actions of kind object.delete"
     assert "object.delete" not in description_of(world.tree)["actions"]
 
@@ -292,8 +292,8 @@ def test_a_custom_deletion_that_waits_during_the_upgrade_is_checked_again() -> N
     world = create_world(rules=3)
     world.install("bin", lambda _: {}, subscriptions=[{"action_kinds": ["object.delete"], "stage": "post_action"}])
     action = world.signed("ada", "object.delete", {"anything": 1})
-    check_prospects(Actors(world.tree), action)
+    check_admission(ActorCache(world.tree), action)
     world.tree = step(world.tree, dataclasses.replace(world.next_input([]), rules=BOUNDED_STATE), world.sandbox).tree
     with pytest.raises(InvalidField, match="exactly object_id"):
-        check_prospects(Actors(world.tree), action)
+        check_admission(ActorCache(world.tree), action)
     assert world.codes(action) == ["invalid_field"]

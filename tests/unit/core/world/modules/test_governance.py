@@ -22,7 +22,7 @@ from agentworld_core.world.modules.state_records import (
     RegistryRecord,
     read_manifest,
 )
-from agentworld_core.world.state import RULES, StateDraft
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, StateDraft
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, kinds, manifest, payload_of
 
@@ -277,7 +277,7 @@ def shadowed(rules: int) -> tuple[GovernedWorld, int]:
 
 
 def test_a_key_that_counts_already_cannot_fill_a_proposal_with_approvals():
-    world, number = shadowed(RULES)
+    world, number = shadowed(MAX_PROTOCOL_VERSION)
     assert set(approvals_by_one_key(world, number, 600)) == {"unauthorized"}
     assert world.do(APPROVER, "proposal.approve", {"proposal": number}).ok
     assert world.do(APPROVER, "proposal.apply", {"proposal": number}).ok
@@ -306,8 +306,10 @@ def test_a_world_of_the_rules_0_takes_newer_ones_however_many_artifacts_it_has()
     world = GovernedWorld()
     pieces = [piece for number in range(1100) for piece in split_artifact(b"%d" % number)]
     assert set(world.codes(*[world.signed(AUTHOR, "artifact.put", piece) for piece in pieces])) == {"ok"}
-    world.tree = step(world.tree, dataclasses.replace(world.next_input([]), rules=RULES), world.sandbox).tree
-    assert world.draft().rules == RULES
+    world.tree = step(
+        world.tree, dataclasses.replace(world.next_input([]), rules=MAX_PROTOCOL_VERSION), world.sandbox
+    ).tree
+    assert world.draft().rules == MAX_PROTOCOL_VERSION
     assert world.put(b"one more") == ["ok"]
 
 

@@ -8,7 +8,7 @@ from agentworld_core.world.modules.execution import STEP_CALLS, STEP_FUEL
 from agentworld_core.world.modules.isolation import ISOLATION_FUEL, MAX_ISOLATED_RULES, RULE_ENTRY
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_records import ModuleStateRecord
-from agentworld_core.world.state import ISOLATED_RULES, RULES
+from agentworld_core.world.state import ISOLATED_RULES, MAX_PROTOCOL_VERSION
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld
 
 MAX_GAS = 10_000_000
@@ -29,7 +29,7 @@ def program_of(rules, *, listing=None):
     return program
 
 
-def create_world(program, *, rules=RULES, exports=("reduce", RULE_ENTRY), subscription=None, **limits):
+def create_world(program, *, rules=MAX_PROTOCOL_VERSION, exports=("reduce", RULE_ENTRY), subscription=None, **limits):
     world = GovernedWorld(rules=rules)
     world.enter("ada")
     world.install(

@@ -11,16 +11,16 @@ from hypothesis import strategies as st
 from agentworld_client.description import description_of
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, NotFound, Unauthorized, Unsupported
-from agentworld_core.world.actions import Actors, check_prospects
+from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events, step
-from agentworld_core.world.state import RULES, AgentCount, AgentRecord
+from agentworld_core.world.state import MAX_PROTOCOL_VERSION, AgentCount, AgentRecord
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld
 
 AFTER = [{"action_kinds": ["law.*"], "stage": "post_action"}]
 
 
-def world_with(*names, rules=RULES):
+def world_with(*names, rules=MAX_PROTOCOL_VERSION):
     world = GovernedWorld(rules=rules, beat_ms=1_000)
     assert world.codes(*[world.signed(name, "agent.register", {}) for name in names]) == ["ok"] * len(names)
     return world
@@ -44,7 +44,7 @@ def left(world):
 
 
 def admit(world, action):
-    check_prospects(Actors(world.tree), action)
+    check_admission(ActorCache(world.tree), action)
 
 
 def test_the_mail_goes_and_what_it_made_and_has_waits_for_it():
@@ -92,7 +92,7 @@ def test_who_names_another_agent_does_not_leave_by_mistake():
 def test_by_earlier_rules_it_is_a_kind_like_any_other(rules):
     world = world_with("ada", rules=rules)
     action = world.signed("ada", "agent.leave", {})
-    with pytest.raises(Unsupported, match=rf"set spec\.governance\.rules to {RULES}"):
+    with pytest.raises(Unsupported, match=rf"set spec\.governance\.rules to {MAX_PROTOCOL_VERSION}"):
         admit(world, action)
     assert world.step(action).receipts[0].message == "no rule for actions of kind agent.leave"
     assert "agent.leave" not in description_of(world.tree)["actions"]
@@ -108,7 +108,7 @@ def test_by_earlier_rules_it_is_a_kind_like_any_other(rules):
 def test_a_world_that_takes_the_rules_in_place_knows_its_helpers_and_lets_agents_leave():
     world = world_with("ada", "bob", rules=1)
     before = world.tree
-    result = step(before, dataclasses.replace(world.next_input([]), rules=RULES))
+    result = step(before, dataclasses.replace(world.next_input([]), rules=MAX_PROTOCOL_VERSION))
     world.tree = result.tree
     assert replay_events(before, result.events) == world.tree
     assert (listed(world), AgentRecord.read(world.tree, AUTHOR).helper) == (["ada", "bob"], True)

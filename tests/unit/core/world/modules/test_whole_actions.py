@@ -11,7 +11,7 @@ from agentworld_core.messages import ReceiptList
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.output import MAX_RESULT_BYTES
 from agentworld_core.world.modules.state_records import ModuleStateRecord, ResourceRecord
-from agentworld_core.world.state import FAILURES_REFUSE, RULES
+from agentworld_core.world.state import FAILURES_REFUSE, MAX_PROTOCOL_VERSION
 from tests.effort import few_of
 from tests.unit.core.world.modules.crowds import ACTORS, Crowd
 from tests.unit.core.world.modules.governed import (
@@ -43,7 +43,7 @@ def full(_given: dict[str, Any]) -> Any:
     return {"refuse": "the boat is full", "new_state": b"asked"}
 
 
-def a_lake(*, rules: int = RULES, **modules: tuple[Any, list[dict[str, Any]]]) -> GovernedWorld:
+def a_lake(*, rules: int = MAX_PROTOCOL_VERSION, **modules: tuple[Any, list[dict[str, Any]]]) -> GovernedWorld:
     world = GovernedWorld(rules=rules)
     world.enter("ada")
     for name, (program, subscriptions) in modules.items():
@@ -241,7 +241,7 @@ def test_reports_of_a_refused_action_are_given_to_others_and_never_to_who_made_t
         heard.append((given["ctx"]["module_id"], given["event"]["kind"]))
         return {}
 
-    world = GovernedWorld(rules=RULES)
+    world = GovernedWorld(rules=MAX_PROTOCOL_VERSION)
     world.enter("ada")
     events = [{"event_kinds": ["rule.decided"]}]
     world.install("weir", listening, subscriptions=[*BEFORE, *events])
@@ -252,7 +252,7 @@ def test_reports_of_a_refused_action_are_given_to_others_and_never_to_who_made_t
 
 @pytest.mark.parametrize("seed", few_of(range(20), 2, 6))
 def test_refused_actions_change_clocks_and_nonces_alone(seed: int) -> None:
-    crowd = Crowd(seed, FakeSandbox(), rules=RULES)
+    crowd = Crowd(seed, FakeSandbox(), rules=MAX_PROTOCOL_VERSION)
     refused = 0
     for _ in range(60):
         before = dict(crowd.world.tree.items(b""))
