@@ -1,11 +1,11 @@
-"""Deferred actions: gossip that a follower has decoded, but not yet checked or added to its mempool.
+"""Deferred actions: gossip that a follower has decoded, but not yet verified or added to its mempool.
 
-A follower needs the actions of other gateways only if it becomes the leader. In a busy world nearly all of them are
-committed within a second, so admitting them to the mempool is wasted work. The follower therefore keeps them here, and
-drops the ones that appear in a block. The rest are admitted when the world stops being busy, or when something needs
-them.
+A follower needs the actions of other gateways only if it becomes the sequencer. In a busy world nearly all of them are
+committed within a second, so admitting them to the mempool is wasted work. The follower therefore holds them here, and
+drops the ones that appear in a block. The rest are admitted when the world stops being busy, or when a proposal or a
+client needs them.
 
-Nothing here is verified. Check an entry before reporting it to a client.
+Nothing here is verified. Verify an entry before reporting it to a client.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ BUSY_ACTIONS = 16
 STALL_MS = 1500
 """Deferring ends this long after it started, unless a block is executed or committed meanwhile.
 
-Deferred actions count as pending work, so that a follower starts its timeout against a silent leader as early as it
-would otherwise. This time is well below that timeout, so invalid gossip is discarded before it can cost a round.
+Deferred actions count as pending work, so that a follower starts its timeout against an unresponsive sequencer as early
+as it would otherwise. This time is well below that timeout, so invalid gossip is discarded before it can cost a round.
 """
 MAX_AGE_MS = 10_000
 MAX_ACTIONS = 8192
@@ -31,7 +31,7 @@ MAX_BYTES = 4 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class GossipedAction:
-    """An unchecked action with the peer that sent it, the number of its message, and its arrival time."""
+    """An unverified action with the peer that sent it, the number of its gossip message, and its arrival time."""
 
     action: ActionEnvelope
     peer_id: str
@@ -40,7 +40,10 @@ class GossipedAction:
 
 
 class DeferredActions:
-    """The deferred actions of a node in arrival order, bounded in number, size and age."""
+    """Gossiped actions whose verification a follower postpones while the world is busy.
+
+    They are held in arrival order, and are bounded in number, size and age.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[str, GossipedAction] = {}
@@ -53,23 +56,26 @@ class DeferredActions:
         return len(self._entries)
 
     def get(self, action_id: str) -> ActionEnvelope | None:
-        """Return the deferred action that claims this id, or None."""
+        """Return the deferred action that claims this id, or None. The action has not been verified."""
         entry = self._entries.get(action_id)
         return None if entry is None else entry.action
 
     def has_nonce_of(self, action: ActionEnvelope) -> bool:
-        """Return whether a deferred action has the same actor and nonce. It may be a copy or a rival."""
+        """Return whether a deferred action has the same actor and nonce.
+
+        It may be a duplicate or a conflicting action.
+        """
         return (action.actor_id, action.nonce) in self._nonces
 
     def defer(self, entries: Sequence[GossipedAction], now_ms: int) -> Sequence[GossipedAction]:
-        """Keep as many of the first entries as possible, and return the rest, which must be checked now.
+        """Defer as many of the leading entries as possible, and return the rest, which must be verified now.
 
-        An entry that claims the id or nonce of a different deferred action is not kept. One of the two may be forged,
-        and only the check can tell which.
+        An entry that claims the id or nonce of a different deferred action is not deferred. One of the two may be
+        forged, and only verification can tell which.
         """
         if not self._is_busy(now_ms):
-            # Agents often act all at once, after a pause. Only one such burst is deferred between two blocks.
-            # Otherwise a stream of invalid gossip would look like pending work for ever, and cause timeouts.
+            # Agents often act all at once after an idle period. Only one such burst is deferred between two blocks.
+            # Otherwise a stream of invalid gossip would look like pending work forever, and cause timeouts.
             if not self._may_defer_burst or self._entries or len(entries) < BUSY_ACTIONS:
                 return entries
             self._may_defer_burst, self._busy_until_ms = False, now_ms + STALL_MS
@@ -88,26 +94,32 @@ class DeferredActions:
         return ()
 
     def note_block(self, action_ids: Sequence[str], now_ms: int) -> int:
-        """Drop the actions of a committed block, and return how many of them were deferred."""
+        """Drop the actions of a committed block, and return how many of them had been deferred.
+
+        The size of the block also determines whether the world counts as busy, and thus whether deferring continues.
+        """
         self._busy_until_ms = now_ms + STALL_MS if len(action_ids) >= BUSY_ACTIONS else None
         self._may_defer_burst = True
         return self.remove(action_ids)
 
     def note_execution(self, now_ms: int) -> None:
-        """Note that the next block is being executed. A block that takes long on a slow machine is not a stall."""
+        """Extend the busy period, because the next block is being executed. A slow execution is not a stall."""
         if self._is_busy(now_ms):
             self._busy_until_ms = now_ms + STALL_MS
 
     def is_due(self, now_ms: int) -> bool:
-        """Return whether the actions must be admitted, because the world is no longer busy or one of them is old."""
+        """Return whether the deferred actions must now be verified and added to the mempool.
+
+        That is the case if the world is no longer busy, or the oldest action has reached ``MAX_AGE_MS``.
+        """
         oldest = next(iter(self._entries.values()), None)
         return oldest is not None and (not self._is_busy(now_ms) or now_ms - oldest.since_ms >= MAX_AGE_MS)
 
     def oldest(self, count: int, *, last_message: int) -> list[GossipedAction]:
-        """Return the oldest entries, up to the message ``last_message``. They stay here.
+        """Return about ``count`` of the oldest entries without removing them, up to gossip message ``last_message``.
 
-        The result ends with the message that reaches ``count``. The actions of a message must be checked together, so
-        that none is admitted after an earlier one of its agent was refused.
+        The result never ends in the middle of a message, so it may exceed ``count``. The actions of a message must be
+        verified together, so that none is admitted after an earlier action of its agent was refused.
         """
         entries: list[GossipedAction] = []
         for entry in self._entries.values():
@@ -117,7 +129,7 @@ class DeferredActions:
         return entries
 
     def remove(self, action_ids: Iterable[str]) -> int:
-        """Remove actions, and return how many of them were deferred."""
+        """Remove the actions with these ids, and return how many of them had been deferred."""
         count = len(self._entries)
         for action_id in action_ids if count else ():
             entry = self._entries.pop(action_id, None)
@@ -127,7 +139,7 @@ class DeferredActions:
         return count - len(self._entries)
 
     def clear(self) -> None:
-        """Remove all actions."""
+        """Remove all deferred actions."""
         self.remove(list(self._entries))
 
     def _is_busy(self, now_ms: int) -> bool:

@@ -1,16 +1,20 @@
-"""Writer lease: acquisition, renewal, release, transfer, and its form as a Kubernetes Lease.
+"""Leader election for the sequencer: acquire, renew, release and transfer its lease.
 
-The store needs only compare-and-swap on one record. No node reads the clock of another machine. Two rules keep two
-nodes from holding it at the same time:
+The sequencer is the leader that orders actions. Wire messages call it the *writer*, and the lease record calls it the
+*holder*. The lease store needs only compare-and-swap on a single record, such as a Kubernetes Lease. No node reads the
+clock of another machine. Two rules prevent two nodes from holding the lease at the same time:
 
-* The holder counts from before it sent its last successful write, and stops ``renew_deadline`` later.
-* All other nodes count from when they first saw that write, and wait the whole, longer ``duration`` of the record.
+1. The holder measures from just before it sent its last successful write, and stops ``renew_deadline_ms`` later.
+2. All other nodes measure from when they first saw that write, and wait for the record's longer ``duration_ms``.
 
 As in Raft, a term has at most one leader: every acquisition and every transfer raises the term, and compare-and-swap
-lets one of them win. After a transfer, the new holder holds the lease from its own first renewal on, as after a
-restart. Both rules also hold after a manual edit of the record. The holder leaves a term that was lowered, or that had
-another holder, for a higher one. No node waits for a record longer than ``PATIENCE`` durations. All times are
-milliseconds of the caller's own monotonic clock.
+lets only one of them succeed. After a transfer, as after a restart, the node named in the record holds the lease only
+from its own first renewal on.
+
+Both rules survive manual edits of the record. If its term was lowered, or has had another holder, the holder moves to a
+higher term. No node waits for a record longer than ``MAX_DURATION_FACTOR`` times its own lease duration.
+
+All times are milliseconds of the caller's own monotonic clock.
 """
 
 from __future__ import annotations
@@ -25,20 +29,25 @@ from agentworld_core.membership.directory import check_threshold, find_member
 from agentworld_core.messages import Directory, KeySignature, Parameters
 
 PATIENCE = 4
-"""Limit for the duration of a record, in durations of this node."""
+"""A node caps the duration that a lease record states at this multiple of its own configured duration."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseTimings:
-    """The duration of a lease, the deadline of its holder for a renewal, and the interval of renewals and retries."""
+    """The timing settings of the sequencer lease, as in Kubernetes leader election.
+
+    Other nodes may take over a lease that has not been renewed for ``duration_ms``. The holder stops acting as the
+    sequencer after ``renew_deadline_ms`` without a renewal. ``retry_period_ms`` is the interval between renewals and
+    between retries.
+    """
 
     duration_ms: int = 15_000
     renew_deadline_ms: int = 10_000
     retry_period_ms: int = 2_000
 
     def __post_init__(self) -> None:
-        # The conditions of leader election in Kubernetes' client-go. The first deadline must leave time for a retry,
-        # and the holder must stop before another node may take the lease.
+        # These are the conditions of leader election in Kubernetes' client-go. The renew deadline must leave time for a
+        # retry, and the holder must stop before another node may take over the lease.
         if self.retry_period_ms <= 0:
             raise InvalidField("must be positive", field="retry_period_ms", value=self.retry_period_ms)
         if self.duration_ms <= self.renew_deadline_ms:
@@ -51,7 +60,10 @@ class LeaseTimings:
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseRecord:
-    """The record as read from the store: ``version`` changes with every write, ``holder`` is None after a release."""
+    """The sequencer lease as read from its store.
+
+    ``holder`` is None after a release. ``version`` changes with every write, and is used for compare-and-swap.
+    """
 
     holder: str | None
     term: int
@@ -61,7 +73,10 @@ class LeaseRecord:
 
 @dataclass(frozen=True, kw_only=True)
 class LeaseWrite:
-    """A compare-and-swap: the new record, and the version to replace (None if there must be no record)."""
+    """A compare-and-swap request for the lease record: its new content, and the version that it replaces.
+
+    ``expected_version`` is None if the record must not exist yet.
+    """
 
     holder: str | None
     term: int
@@ -69,15 +84,19 @@ class LeaseWrite:
     expected_version: str | None
 
     def may_replace(self, current: LeaseRecord | None) -> bool:
-        """True if a store may replace its record with this one."""
-        # Terms never go back: with a lower term, messages of a former holder would count again.
+        """Return whether a store may apply this write: the expected version matches and the term does not decrease."""
+        # With a lower term, messages of a previous holder would become valid again.
         if current is None:
             return self.expected_version is None
         return self.expected_version == current.version and self.term >= current.term
 
 
 class LeaseKeeper:
-    """The lease as one node sees it, and its next step. The caller reads and writes the record, and reports both."""
+    """One node's state machine for the sequencer lease. It performs no I/O.
+
+    The caller reports each read of the record to ``observe``, asks ``decide`` for the next write, and reports a
+    successful write to ``note_written``.
+    """
 
     def __init__(self, holder_id: str, timings: LeaseTimings):
         self.holder_id = holder_id
@@ -85,6 +104,7 @@ class LeaseKeeper:
         self._record: LeaseRecord | None = None
         self._seen_at_ms = 0
         self._highest_term = 0
+        # The highest term in which another node has been seen holding the lease.
         self._others_term = 0
         self._held_term = 0
         self._held_until_ms: int | None = None
@@ -92,12 +112,15 @@ class LeaseKeeper:
         self._cooldown_until_ms: int | None = None
 
     def observe(self, now_ms: int, record: LeaseRecord | None) -> None:
-        """Records the result of a read; ``now_ms`` is the time after it."""
+        """Record the result of reading the lease store. ``now_ms`` must be taken after the read.
+
+        ``record`` is None if the store has no record.
+        """
         if record is None:
             self._record = None
             return
         known = self._record
-        # Second rule: the duration counts from the first sight of a write.
+        # Rule 2: the duration is measured from the time at which this node first sees a write.
         if known is None or known.version != record.version or known.holder != record.holder:
             self._seen_at_ms = now_ms
         self._record = record
@@ -108,12 +131,16 @@ class LeaseKeeper:
             self._held_until_ms = None
 
     def written(self, started_ms: int, record: LeaseRecord) -> None:
-        """Records a successful write of this node; ``started_ms`` is the time before it, ``record`` the new record."""
+        """Record that this node has written ``record`` to the lease store.
+
+        ``started_ms`` is the time before the write.
+        """
         self._record = record
         self._seen_at_ms = started_ms
         self._highest_term = max(self._highest_term, record.term)
         if record.holder == self.holder_id:
-            # First rule: the deadline counts from before the write, so it ends before the duration does elsewhere.
+            # Rule 1: the deadline is measured from before the write, so it passes before the lease expires on other
+            # nodes.
             self._held_term = record.term
             self._held_until_ms = started_ms + self.timings.renew_deadline_ms
             self._renewed_at_ms = started_ms
@@ -121,11 +148,14 @@ class LeaseKeeper:
             self._held_until_ms = None
 
     def is_held(self, now_ms: int) -> bool:
-        """True while this node holds the lease, which ends at the renew deadline."""
+        """Return whether this node holds the lease and its renew deadline has not passed."""
         return self._held_until_ms is not None and now_ms < self._held_until_ms
 
     def view(self, now_ms: int) -> tuple[int, str | None]:
-        """Returns the latest term and its present holder, as far as this node knows; None for no holder."""
+        """Return the highest known term and the current holder of the lease, as far as this node knows.
+
+        The holder is None if the lease is released or expired, or if its term has been superseded.
+        """
         record = self._record
         if record is None or record.holder is None:
             return self._highest_term, None
@@ -136,9 +166,9 @@ class LeaseKeeper:
         return record.term, None if self._has_expired(record, now_ms) else record.holder
 
     def expires_in(self, now_ms: int) -> int | None:
-        """Returns the milliseconds until the lease ends without a renewal, None without a holder.
+        """Return the milliseconds until the lease ends unless it is renewed, or None if it has no holder.
 
-        For the holder it ends at the renew deadline, for all other nodes when they may take it.
+        On the holder, this is the time to the renew deadline. On other nodes, it is the time until they may take over.
         """
         record = self._record
         if record is None or self.view(now_ms)[1] is None:
@@ -150,17 +180,18 @@ class LeaseKeeper:
     def decide(
         self, now_ms: int, *, wanted: bool, term_floor: int = 0, successor: str | None = None
     ) -> LeaseWrite | int:
-        """Returns what to write now, or until when there is nothing to do unless the record changes.
+        """Return the lease write to perform now, or else the time until which to wait unless the record changes.
 
-        ``wanted`` is True while this node is ready to hold the lease. ``term_floor`` is the highest term in the
-        chain or in the voting. Blocks of a lower term are fenced off, so a holder below it takes the lease again with a
-        higher term. ``successor`` is the node that gets the lease if this node holds it.
+        ``wanted`` is True while this node is ready to be the sequencer. ``term_floor`` is the highest term in the chain
+        or in consensus. Blocks of a lower term are fenced off, so a holder below that term reacquires the lease with a
+        higher one. If ``successor`` is given and this node holds the lease, the lease is transferred to that node.
         """
         self._highest_term = max(self._highest_term, term_floor)
         record = self._record
         if record is not None and record.holder == self.holder_id:
             if successor is not None and self.is_held(now_ms):
-                # As for a release, this node stops before the write. No third node can take the lease in between.
+                # As in a release, this node stops being the sequencer before the write. The record goes directly to the
+                # successor, so no third node can acquire the lease in between.
                 self._held_until_ms = None
                 return self._write(successor, self._highest_term + 1)
             return self._decide_own(record, now_ms, wanted=wanted)
@@ -173,15 +204,17 @@ class LeaseKeeper:
         return self._write(self.holder_id, self._highest_term + 1)
 
     def _decide_own(self, record: LeaseRecord, now_ms: int, *, wanted: bool) -> LeaseWrite | int:
+        """Decide the next step when the record names this node: release, reacquire in a higher term, renew or wait."""
         if not wanted:
-            # This node stops before the write: another one may take the lease before the answer to the write arrives.
-            # It then leaves the others one duration to do so. Without the release, they would wait for the expiry.
+            # Release the lease, so that other nodes need not wait for it to expire. This node stops being the sequencer
+            # first, because another node may acquire the lease before the response to the write arrives. It then stays
+            # out of the election for one lease duration.
             self._held_until_ms = None
             self._cooldown_until_ms = now_ms + self.timings.duration_ms
             return self._write(None, record.term)
         if record.term < self._highest_term or record.term == self._others_term:
             # The term is fenced off, or the record was edited. Another holder may have proposed in this term, and a
-            # term has one holder.
+            # term must have only one holder.
             return self._write(self.holder_id, self._highest_term + 1)
         due = self._renewed_at_ms + self.timings.retry_period_ms
         if self.is_held(now_ms) and now_ms < due:
@@ -204,44 +237,44 @@ class LeaseKeeper:
         return min(record.duration_ms, PATIENCE * own) if record.duration_ms > 0 else own
 
 
-# Requested transfer of the lease, and its conditions.
+# Transfer of the lease at the request of governance.
 #
-# A request names the present term. The transfer raises the term, so a request works once, and without a transfer it
-# expires. A transfer affects progress only: every member may be the writer at any time.
+# A request names the current term. The transfer raises the term, so a request cannot be replayed, and an unused request
+# expires. A transfer affects only liveness, because any member may be the sequencer at any time.
 
 LONGEST_MS = 10 * 60_000
-"""Longest time from now to the expiry of a request."""
+"""A transfer request may expire at most this far in the future."""
 
 
 @message(72, "writer_transfer")
 class WriterTransfer:
-    """A request of governance to transfer the lease of this term to a validator; void from the expiry on."""
+    """A request, signed by governance, to transfer the sequencer lease to another validator."""
 
     world_id: Id
-    target_id: Id  #: validator that shall write
-    term: U64  #: present term; another one makes the request void
-    expires_at_ms: I64  #: from then on it is void
+    target_id: Id  #: the validator that is to become the sequencer
+    term: U64  #: the current term; the request is invalid in any other term
+    expires_at_ms: I64  #: the request is invalid from this time on
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
 
 
 @message(73, "writer")
 class Writer:
-    """The writer and its term, as one node knows them."""
+    """The current sequencer and its term, as far as one node knows."""
 
-    holder_id: Id | None  #: null: no writer, as far as the node knows
+    holder_id: Id | None  #: null: the node knows of no sequencer
     term: U64
 
 
 @message(74, "readiness")
 class Readiness:
-    """Whether a validator could be the writer now, and the height of its ledger."""
+    """Whether a validator is ready to become the sequencer, and the height of its ledger."""
 
-    reason: str | None  #: why it could not write; null: it could
-    height: U64  #: newest block that it has
+    reason: str | None  #: why it is not ready; null: it is ready
+    height: U64  #: the height of its newest block
 
 
 def check_has_lease(parameters: Parameters) -> None:
-    """Raises Unsupported for a world without a writer."""
+    """Raise Unsupported if the world has no sequencer lease, because its validators propose round-robin."""
     if parameters.leaseless:
         raise Unsupported("this world has no writer lease to hand over: its validators propose in turn")
 
@@ -249,7 +282,11 @@ def check_has_lease(parameters: Parameters) -> None:
 def check_transfer(
     request: WriterTransfer, directory: Directory, *, revoked_key_ids: Collection[str] = (), now_ms: int
 ) -> None:
-    """Raises a typed error unless governance signed the request, it has not expired, and its target is a member."""
+    """Verify a request to transfer the sequencer lease.
+
+    Raises an AgentWorldError unless enough governance keys have signed it, its target is a member of the directory, and
+    it expires within the next ten minutes. ``now_ms`` is Unix time.
+    """
     if request.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=request.world_id)
     check_threshold(request, directory, revoked_key_ids=revoked_key_ids)
@@ -264,7 +301,7 @@ def check_transfer(
 
 
 def check_term(request: WriterTransfer, writer: Writer) -> None:
-    """Raises StateMismatch unless there is a writer, in the term that the request names."""
+    """Raise StateMismatch unless there is a sequencer, and its term is the one that the transfer request names."""
     if writer.holder_id is None:
         raise StateMismatch("there is no writer now", field="term", value=request.term, remedy="wait for one")
     if request.term != writer.term:
@@ -272,14 +309,14 @@ def check_term(request: WriterTransfer, writer: Writer) -> None:
         raise StateMismatch(says, field="term", value=request.term, remedy="sign it again if that is still wanted")
 
 
-# Lease record as a ``coordination.k8s.io`` Lease object.
+# Conversion between the lease record and a Kubernetes ``coordination.k8s.io`` Lease object.
 #
-# The term is ``leaseTransitions + 1``, so it never goes back while the object exists. The times in the object are for
-# people. No node compares them.
+# The term is ``leaseTransitions + 1``, so it never decreases while the object exists. The timestamps in the object are
+# informational, and no node compares them.
 
 
 def record_of(body: Mapping[str, Any]) -> LeaseRecord:
-    """Returns the record of a Lease object. One that never had a holder has term 0."""
+    """Convert a Kubernetes Lease object to a LeaseRecord. A Lease that has never had a holder has term 0."""
     spec = body.get("spec") or {}
     transitions = spec.get("leaseTransitions")
     return LeaseRecord(
@@ -291,7 +328,10 @@ def record_of(body: Mapping[str, Any]) -> LeaseRecord:
 
 
 def lease_spec(before: Mapping[str, Any], wanted: LeaseWrite, *, now: str) -> dict[str, Any]:
-    """Returns the spec of a Lease object for a write; ``before`` is the present spec, ``now`` is for people to read."""
+    """Return the spec of a Kubernetes Lease with a write applied to it.
+
+    ``now`` is an informational timestamp for ``renewTime`` and, if the term changes, for ``acquireTime``.
+    """
     spec = dict(before)
     if spec.get("leaseTransitions") != wanted.term - 1:
         spec["acquireTime"] = now

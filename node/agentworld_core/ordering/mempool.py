@@ -1,18 +1,22 @@
-"""Mempool and batches: pending actions, in nonce order for each actor.
+"""The mempool, which holds verified actions until they are committed, and the selection of batches from it.
 
-Actions of one agent may come by several ways, and so in another order than it signed them. Nonces tell: they count up.
-Where some are missing before an action, it waits a moment for those, since they may be under way. Others that came
-after it wait with it at first, as they may build on it.
+**Nonce order.** The actions of one agent may arrive through several gateways, and thus out of order. An agent's nonces
+count up, so the mempool releases its actions in nonce order. An action that follows a gap in the nonces is held
+briefly, because the missing actions may be in transit. Later actions of other agents are held with it at first, because
+they may depend on it.
 
-Actions signed by a governance key go first. The others follow in arrival order, unless there is a backlog: then
-sources, their clients and their senders take turns (see ``turns``). A *sender* is a signing key, together with the keys
-that arrived in the same request. A key stays with one sender while any of its actions wait, whichever way they came.
+**Scheduling.** Actions signed by a governance key go first. The others follow in arrival order, unless there is a
+backlog. Then sources, their clients and their senders are served round-robin (see ``turns``). A *source* is the address
+or peer from which an action arrived. A *client* is one of the addresses behind a peer (see ``origins``). A *sender* is
+a signing key, together with the keys that arrived in the same request. A key stays with one sender while it has pending
+actions, regardless of their source.
 
-A full mempool refuses new actions and keeps its own, so a sender cannot displace earlier actions by sending more.
-Instead, the last part of each limit is reserved for senders that have few actions waiting.
-Taking a batch removes nothing. An action leaves when it is committed, when the state shows that it never can be, or
-when it has expired. Times are milliseconds of any clock that only goes forward. ``accepted_at_ms`` is Unix time for
-people to read, and no decision depends on it.
+**Limits.** A full mempool refuses new actions instead of evicting old ones, so a sender cannot displace earlier actions
+by sending more. The last part of each limit is reserved for senders that have few pending actions.
+
+Taking a batch removes nothing. An action is removed when it is committed, when the state shows that it never can be, or
+when it expires. Times are milliseconds of any monotonic clock. The exception is ``accepted_at_ms``, which is Unix time
+for display and affects no decision.
 """
 
 from __future__ import annotations
@@ -31,36 +35,40 @@ from agentworld_core.ordering.turns import Queue
 from agentworld_core.world.actions import envelope_id
 
 GAP_MS = 500
-"""How long an action waits where a few nonces are missing. They may stay away: a node has refused what had them."""
+"""How long an action is held after a small nonce gap. The gap may never close if a node refused the missing actions."""
 BEGIN_MS = 50
-"""How long it waits where many are missing, as when a program begins, which may send several actions at once; and how
-long those of other agents wait with it."""
+"""How long an action is held after a large nonce gap, and how long any gap holds back other agents' later actions.
+
+A large gap typically means that a program has just started, and it may be sending several actions at once.
+"""
 
 GATEWAYS = 4
-"""An actor may have as many actions here as so many nodes may take from it."""
+"""For actions that a peer forwards, the per-actor limit is multiplied by this number of gateways."""
 
 RETRY_AFTER_MS = 1000
-"""Delay after which a refused sender should retry. By default a world commits one block a second, which makes room."""
+"""The delay after which a refused sender should retry. By default a world commits a block, and frees room, every
+second.
+"""
 
 # 1/32 of a limit is reserved for light senders, and another 1/32 for light clients. Without the second part, a client
 # could take the whole reserve by using a new key for each action.
 RESERVE_DIVISOR = 32
-# A sender or client is light while it has less than this waiting.
+# A sender or client is *light* while its pending actions are below these amounts.
 LIGHT_ACTIONS = 8
 LIGHT_BYTES = 64 * 1024
-# Each governance key may have this many actions waiting, even if that exceeds the limits of mempool and source.
+# Each governance key may have this many pending actions, even if that exceeds the limits of the mempool and the source.
 GOVERNANCE_ACTIONS = 32
-# An action that is this old and has missed this many blocks shows a backlog. One block may have been under way when the
-# action arrived, and a nonce gap explains a wait of up to GAP_MS.
+# An action that is this old and has missed this many blocks indicates a backlog. One block may have been in progress
+# when the action arrived, and a nonce gap explains a wait of up to SMALL_GAP_WAIT_MS.
 BACKLOG_MS = 2 * GAP_MS
 BACKLOG_BLOCKS = 2
 
 
 class NonceContested(NonceUsed):
-    """Another action of the actor waits under this nonce.
+    """Another pending action of the same actor has this nonce.
 
-    Either of the two may be committed, since this one may wait at other nodes. So the sender must not take it for
-    refused. ``waiting`` in the answer names the other action.
+    Either action may still be committed, because the new one may be pending on other nodes. The sender must therefore
+    not treat it as refused. ``waiting`` in the response is the id of the other action.
     """
 
     def __init__(self, nonce: int, *, waiting: str):
@@ -68,13 +76,13 @@ class NonceContested(NonceUsed):
         self.waiting = waiting
 
     def as_dict(self) -> dict[str, object]:
-        """Adds the id of the action that waits."""
+        """Return the error as a JSON object, with the id of the conflicting pending action under ``waiting``."""
         return {**super().as_dict(), "waiting": self.waiting}
 
 
 @dataclass(frozen=True, kw_only=True)
 class MempoolLimits:
-    """The limits of the mempool; 0 means no limit for ``max_per_source`` and ``expiry_ms``."""
+    """The size and age limits of the mempool. For ``max_per_source`` and ``expiry_ms``, 0 means no limit."""
 
     max_actions: int = 10_000
     max_per_actor: int = 256
@@ -85,10 +93,12 @@ class MempoolLimits:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """A pending action with its source (empty if unknown), its arrival and the time when it was first accepted.
+    """An action in the mempool, with its origin and arrival time.
 
-    ``client`` and ``sender`` are as in ``Mempool.add``. ``since_block`` is the number of blocks that the mempool had
-    seen when the action arrived.
+    ``source`` is the address or peer that delivered it, or empty if unknown. ``client`` and ``sender`` group actions
+    for fair scheduling (see ``Mempool.add``). ``since_ms`` is the monotonic arrival time, and ``accepted_at_ms`` the
+    Unix time at which the action was first accepted. ``since_block`` is the number of blocks that the mempool had seen
+    when the action arrived.
     """
 
     action: ActionEnvelope
@@ -102,9 +112,10 @@ class Waiting:
 
 @dataclass(eq=False, slots=True)
 class _Actor:
-    """The pending actions of one actor and key: the sorted nonces, and by nonce each action with its size.
+    """The pending actions of one actor under one signing key.
 
-    ``following`` is the nonce after the highest one that is known to be used, 0 if none is.
+    ``nonces`` is sorted, and ``actions`` maps each nonce to the action and its encoded size. ``next_nonce`` is the
+    highest nonce that is known to be used plus one, or 0 if none is known.
     """
 
     following: int = 0
@@ -114,7 +125,11 @@ class _Actor:
 
 @dataclass(slots=True)
 class _Key:
-    """A key with waiting actions: the queues of its client and its sender, the sender's number, and its actors."""
+    """The scheduling state of a signing key that has pending actions.
+
+    It holds the queues of the key's client and sender, the sender's number, and how many actors have pending actions
+    under the key.
+    """
 
     client: Queue
     queue: Queue
@@ -123,7 +138,7 @@ class _Key:
 
 
 class Mempool:
-    """The verified actions that wait for a block."""
+    """The verified actions that are waiting to be included in a block, with admission limits and fair scheduling."""
 
     def __init__(self, limits: MempoolLimits, batch_limits: BatchLimits):
         self.limits = limits
@@ -131,8 +146,8 @@ class Mempool:
         self.bytes = 0
         self.governance_keys: frozenset[bytes] = frozenset()
         self._arrivals: dict[str, Waiting] = {}
-        # By actor id, then by key. Any key may sign for an id that is not registered yet, and must not be able to use
-        # the nonces, the limit or the turns of another key.
+        # Indexed by actor id, then by public key. Any key may sign for an actor id that is not registered yet, and must
+        # not be able to use up the nonces, the limit or the turns of another key.
         self._actors: dict[str, dict[bytes, _Actor]] = {}
         self._sources: dict[str, int] = {}
         self._keys: dict[bytes, _Key] = {}
@@ -149,26 +164,26 @@ class Mempool:
         return action_id in self._arrivals
 
     def __iter__(self) -> Iterator[Waiting]:
-        """Yields all waiting actions in the order of their arrival, with source and times."""
+        """Iterate over all pending actions in arrival order."""
         return iter(self._arrivals.values())
 
     def get(self, action_id: str) -> Waiting | None:
-        """Returns the waiting action of that id with its source and times, or None."""
+        """Return the pending action with this id, together with its origin and arrival time, or None."""
         return self._arrivals.get(action_id)
 
     def of_actor(self, actor_id: str) -> list[ActionEnvelope]:
-        """Return the waiting actions of one actor, for each key in the order of their nonces."""
+        """Return the pending actions of one actor, grouped by signing key and sorted by nonce."""
         actors = self._actors.get(actor_id, {}).values()
         return [actor.actions[nonce][0] for actor in actors for nonce in actor.nonces]
 
     def lowest_nonce(self, actor_id: str, public_key: bytes) -> int | None:
-        """Return the nonce of the first waiting action of an actor with this key, or None if none waits."""
+        """Return the lowest nonce among an actor's pending actions under this key, or None if there are none."""
         actors = self._actors.get(actor_id)
         actor = None if actors is None else actors.get(public_key)
         return None if actor is None else actor.nonces[0]
 
     def set_governance_keys(self, public_keys: frozenset[bytes]) -> None:
-        """Set the keys whose actions go first. This also applies to the actions that already wait."""
+        """Set the governance keys, whose actions are scheduled first. This also applies to actions already pending."""
         if public_keys == self.governance_keys:
             return
         self.governance_keys = public_keys
@@ -192,16 +207,19 @@ class Mempool:
         client: int = 0,
         sender: int = 0,
     ) -> Waiting:
-        """Adds a verified action; returns it as it waits, or the copy that waits already, from any source.
+        """Add a verified action and return its mempool entry. If it is already pending, return the existing entry.
 
-        ``following`` is the nonce after the highest one that the actor has used with the key, 0 for none. What another
-        node has ``passed_on`` it has counted itself, so that here the actor has room for what several of them take.
-        ``client`` tells the clients of such a node apart. Keys with the same source, client and ``sender`` share their
-        turns; with sender 0 the key starts a sender of its own. A key that has actions waiting keeps its sender.
+        - ``source`` is the address or peer that delivered the action. If it is empty, no per-source limit applies.
+        - ``next_nonce`` is the highest nonce that the actor has used with this key plus one, or 0 if it has used none.
+        - ``forwarded`` is True if a peer relayed the action. That peer has applied the per-actor limit itself, so the
+          actor gets room here for the actions of several gateways.
+        - ``client`` distinguishes the clients of such a peer.
+        - Keys with the same source, client and ``sender`` share their turns in scheduling. With sender 0, the key
+          becomes a sender of its own. A key that has pending actions keeps its sender.
 
-        Raises TooLarge when no batch could hold it, NonceContested when another action of the actor waits under its
-        nonce, ActorLimit when the actor has too many waiting, and Busy when there is no room for the sender. The last
-        two carry a delay for the retry. An action without a source counts towards no source's limit.
+        Raises TooLarge if no batch could hold the action, NonceContested if another pending action of the actor has the
+        same nonce, ActorLimit if the actor has too many pending actions, and Busy if there is no room for the sender.
+        The last two include a retry delay.
         """
         known = self._arrivals.get(action.action_id)
         if known is not None:
@@ -248,9 +266,13 @@ class Mempool:
         return waiting
 
     def _new_sender(self, public_key: bytes, *, source: str, client: int) -> int:
-        """Return an unused sender number. It is derived from the key, so that peers rarely need a new announcement."""
+        """Return an unused sender number.
+
+        It is derived from the key, so peers rarely need a new origin announcement.
+        """
         number = int.from_bytes(public_key[:7]) + 1
-        # Other keys of an earlier request may still wait under this number, and this key must not queue behind them.
+        # Other keys of an earlier request may still have pending actions under this number, and this key must not queue
+        # behind them.
         senders = self._find_client(source, client)
         while senders.find(number) is not None:
             number += 1
@@ -260,12 +282,17 @@ class Mempool:
         return (self._ordinary.find(source) or _EMPTY).find(client) or _EMPTY
 
     def has_ample_room(self, count: int, size: int) -> bool:
-        """Return whether a quarter of the mempool would still be free with ``count`` more actions of ``size`` bytes."""
+        """Return whether a quarter of the mempool would stay free after adding ``count`` actions of ``size`` bytes in
+        total.
+        """
         limits = self.limits
         return len(self) + count <= limits.max_actions * 3 // 4 and self.bytes + size <= limits.max_bytes * 3 // 4
 
     def _is_crowded(self, held_by_source: int, size: int, key: _Key | None) -> bool:
-        """Return whether any limit is near. Otherwise no action is refused, and the hot path can skip the details."""
+        """Return whether any limit is nearly reached.
+
+        If not, ``add`` can skip the detailed checks of ``_check_room``.
+        """
         limits = self.limits
         if len(self._arrivals) >= limits.max_actions * 7 // 8 or self.bytes + size > limits.max_bytes * 7 // 8:
             return True
@@ -276,7 +303,7 @@ class Mempool:
         )
 
     def _check_room(self, entry: Waiting, size: int, *, passed_on: bool) -> None:
-        """Raise Busy if the action exceeds a limit, or needs a reserve that its sender may not use."""
+        """Raise Busy if the action would exceed a limit, or use room that is reserved for lighter senders."""
         limits = self.limits
         sender, client = self._find_queues(entry)
         if entry.action.public_key in self.governance_keys and sender.count < GOVERNANCE_ACTIONS:
@@ -307,7 +334,7 @@ class Mempool:
             raise _reserved(f"{sender.count} actions of the same sender are waiting")
 
     def _find_queues(self, entry: Waiting) -> tuple[Queue, Queue]:
-        """Return the queues of an action's sender and client, or empty ones if they have no actions waiting."""
+        """Return the scheduling queues of an action's sender and client, or empty queues if they have no actions."""
         key = self._keys.get(entry.action.public_key)
         if key is not None:
             return key.queue, key.client
@@ -317,7 +344,7 @@ class Mempool:
         return client.find(entry.sender) or _EMPTY, client
 
     def _open_key(self, entry: Waiting) -> _Key:
-        """Assign the key of an action to the queue of its sender."""
+        """Create the scheduling state for an action's signing key, and attach the key to the queue of its sender."""
         public_key = entry.action.public_key
         if public_key in self.governance_keys:
             client = self._governance.open(public_key.hex())
@@ -327,19 +354,22 @@ class Mempool:
         return key
 
     def remove(self, action_ids: Iterable[str]) -> None:
-        """Remove actions, as far as they were waiting. Each uses up a turn of its sender."""
+        """Remove the actions with these ids, ignoring unknown ids.
+
+        Each removal uses up a turn of the action's sender.
+        """
         for action_id in action_ids:
             entry = self._arrivals.pop(action_id, None)
             if entry is not None:
                 self._forget(entry.action, entry.source)
 
     def remove_block(self, action_ids: Iterable[str]) -> None:
-        """Remove the actions of a committed block, and note that the others have missed it."""
+        """Remove the actions of a committed block, and count the block as missed by all remaining actions."""
         self.remove(action_ids)
         self._blocks += 1
 
     def expire(self, now_ms: int) -> list[ActionEnvelope]:
-        """Removes and returns the expired actions, in the order of their arrival."""
+        """Remove the actions that have been pending for longer than ``expiry_ms``, and return them in arrival order."""
         if not self.limits.expiry_ms:
             return []
         last = now_ms - self.limits.expiry_ms
@@ -349,15 +379,15 @@ class Mempool:
         return expired
 
     def is_ready(self, now_ms: int) -> bool:
-        """True when an action waits that need not wait for earlier ones."""
+        """Return whether any pending action can go into a batch now, without waiting for a missing lower nonce."""
         return next(self._ready(self._arrivals, now_ms), None) is not None
 
     def take_batch(self, now_ms: int) -> tuple[ActionEnvelope, ...]:
-        """Return the next actions in order, as many as fit. They stay in the mempool.
+        """Return the next actions in scheduling order, as many as fit in a block. They remain in the mempool.
 
-        The caller may commit any prefix; the next batch continues with the senders that did not get their turn. The
-        first action that does not fit ends the batch, so smaller ones cannot overtake a large one for ever. An action
-        that exceeds the limit alone is skipped.
+        The caller may commit any prefix, and the next batch continues with the senders that did not get their turn. The
+        first action that does not fit ends the batch, so smaller actions cannot overtake a large one forever. An action
+        that exceeds the byte limit by itself is skipped.
         """
         limits = self.batch_limits
         batch: list[ActionEnvelope] = []
@@ -373,7 +403,7 @@ class Mempool:
         return self._last_batch
 
     def _scheduled(self, now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
-        """Yield the actions that may be executed now with their sizes, those of governance first."""
+        """Yield each action that may be executed now with its encoded size, starting with governance actions."""
 
         def read(queue: Queue) -> Iterator[tuple[ActionEnvelope, int]]:
             return self._ready(queue.action_ids, now_ms)
@@ -381,18 +411,18 @@ class Mempool:
         if self._has_backlog(now_ms):
             ordinary = self._ordinary.in_turns(read)
         else:
-            # The next block is expected to hold every action. Turns would gain nothing, and would reorder the actions
-            # of agents that build on each other.
+            # The next block is expected to hold every action. Round-robin would gain nothing, and would reorder the
+            # actions of agents that depend on each other.
             ordinary = self._ready(self._arrivals, now_ms)
             if any(public_key in self._keys for public_key in sorted(self.governance_keys)):
                 ordinary = (item for item in ordinary if item[0].public_key not in self.governance_keys)
         return chain(self._governance.in_turns(read), ordinary)
 
     def _has_backlog(self, now_ms: int) -> bool:
-        """Return whether the next block will probably leave actions waiting."""
+        """Return whether the next block will probably be too small for all pending actions."""
         if self._last_batch:
-            # The proposer stopped early (deadline, fuel or size) if only the start of its batch has left. If the whole
-            # batch still waits, its round has failed, which tells us nothing new.
+            # If only the start of the last batch has left the mempool, the proposer stopped early (deadline, fuel or
+            # size). If the whole batch is still pending, its round has failed, which tells us nothing new.
             if self._last_batch[-1].action_id not in self._arrivals:
                 self._last_batch_was_cut = False
             elif self._last_batch[0].action_id not in self._arrivals:
@@ -401,18 +431,19 @@ class Mempool:
             return True
         if len(self) > self.batch_limits.max_actions or self.bytes > self.batch_limits.max_bytes:
             return True
-        # A new leader has no batch of its own to judge by.
+        # A new sequencer has no batch of its own to judge by, so it looks at the age of the oldest action.
         oldest = next(iter(self._arrivals.values()), None)
         if oldest is None:
             return False
         return self._blocks - oldest.since_block >= BACKLOG_BLOCKS and now_ms - oldest.since_ms >= BACKLOG_MS
 
     def _ready(self, action_ids: Iterable[str], now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
-        """Yields the actions of a queue that may be executed now, in order, with their sizes.
+        """Yield the actions of a queue that may be executed now, in order and with their encoded sizes.
 
-        A position in the queue belongs to the actor: each time, the actor's lowest waiting nonce is taken. Where that
-        waits for earlier ones, those of other actors that came later wait too, but only for ``BEGIN_MS``: one program
-        may act for several agents that build on each other, and nobody may hold up a world.
+        A position in the queue belongs to the actor, not to the action: at each of its positions, the actor's lowest
+        remaining nonce is yielded. If that action is held by a nonce gap, later actions of other actors are held too,
+        because one program may control several agents that depend on each other. They are held only for
+        ``LARGE_GAP_WAIT_MS``, so that one actor cannot stall the world.
         """
         taken: dict[_Actor, int] = {}
         for action_id in action_ids:
@@ -426,12 +457,12 @@ class Mempool:
                 return
 
     def _is_early(self, actor: _Actor, index: int, now_ms: int) -> bool:
-        """True when an earlier action of the actor may still be under way, and this one has not waited for it."""
+        """Return whether the actor's action at ``index`` must still wait for missing lower nonces to arrive."""
         nonce = actor.nonces[index]
         following = actor.nonces[index - 1] + 1 if index else actor.following
         if not following or nonce <= following:
             return False
-        # As many may be under way as may wait.
+        # At most ``max_per_actor`` actions can be in transit, so a larger gap is not expected to close.
         wait_ms = GAP_MS if nonce - following < self.limits.max_per_actor else BEGIN_MS
         return now_ms < self._arrivals[actor.actions[nonce][0].action_id].since_ms + wait_ms
 
@@ -461,7 +492,7 @@ _EMPTY = Queue()
 
 
 def _usable(limit: int, *, light_sender: bool, light_client: bool) -> int:
-    """Return a limit without the reserves that a sender may not use."""
+    """Return the part of a limit that a sender may fill, after subtracting the reserves that it may not use."""
     reserve = limit // RESERVE_DIVISOR
     if not light_sender:
         return limit - 2 * reserve
@@ -473,19 +504,19 @@ def _reserved(cause: str) -> Busy:
     return Busy(message, remedy="try again when some are committed", retry_after_ms=RETRY_AFTER_MS)
 
 
-# Batch: the ordered actions of one block, its limits and its id.
+# Batches: the ordered actions of one block.
 
 
 @dataclass(frozen=True, kw_only=True)
 class BatchLimits:
-    """The limits of one block in actions, and in bytes of encoded actions."""
+    """The most actions that one block may hold, and their greatest total encoded size."""
 
     max_actions: int = 512
     max_bytes: int = 512 * 1024
 
 
 def batch_id_of(actions: Sequence[ActionEnvelope]) -> str:
-    """Returns the id of a batch. It covers the order of the actions and every byte of them, with signatures."""
+    """Return the id of a batch: a hash over the order and the full content of its actions, including signatures."""
     return content_id(encode_value([envelope_id(action) for action in actions]))
 
 
@@ -499,7 +530,10 @@ def draft_batch(
     timestamp_ms: int,
     directory: Directory | None = None,
 ) -> ActionBatch:
-    """Returns the unsigned batch of these actions in this order; ``directory`` is the change that it carries."""
+    """Build an unsigned batch of these actions in the given order.
+
+    ``directory`` is a new membership directory that the block carries, if any.
+    """
     return ActionBatch(
         world_id=world_id,
         batch_id=batch_id_of(actions),

@@ -1,11 +1,11 @@
-"""Origins of gossiped actions: how a validator tells the clients of a gateway apart.
+"""Origins of gossiped actions: how a validator tells the clients of a gateway apart for fair scheduling.
 
 To a validator, all actions of a gateway come from one peer. The gateway therefore announces a client number and a
 sender number for each signing key, just before the key's actions. Client numbers come from a counter, so they reveal no
 address. Announcements have a topic of their own, which older nodes do not subscribe to.
 
-An announcement only divides the share of the peer that sent it, so a false one cannot harm the clients of other nodes.
-If one is lost, the key counts as a sender of that peer's client 0.
+An announcement only divides the mempool share of the peer that sent it, so a false one cannot harm the clients of other
+nodes. If one is lost, the key is treated as a sender of that peer's client 0.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from agentworld_core.errors import MalformedEncoding
 
 MAX_KEYS_PER_MESSAGE = 1024
 MAX_MESSAGE_BYTES = 64 * 1024
-# Entries of each table. That is twice the default size of a mempool.
+# The most entries in each table of this module. This is twice the default size of a mempool.
 MAX_ENTRIES = 20_000
-# A key is announced again after this time, for the sake of peers that have restarted or missed the announcement.
+# A key is announced again after this time, for peers that have restarted or missed the announcement.
 ANNOUNCE_INTERVAL_MS = 30_000
 
 # The client number and the sender number of a key.
@@ -32,7 +32,10 @@ UNKNOWN: Origin = (0, 0)
 
 @message(46, "action_origins")
 class ActionOrigins:
-    """The client and the sender of keys whose actions the author gossips. The three lists have the same length."""
+    """A gateway's announcement of the client and the sender behind each key whose actions it gossips.
+
+    Validators use it to schedule actions fairly. The three lists have the same length.
+    """
 
     keys: Annotated[tuple[PublicKey, ...], items_up_to(MAX_KEYS_PER_MESSAGE)]  #: keys that sign actions
     clients: Annotated[tuple[U64, ...], items_up_to(MAX_KEYS_PER_MESSAGE)]  #: equal for keys from one address
@@ -40,10 +43,12 @@ class ActionOrigins:
 
 
 class OriginAnnouncer:
-    """Numbers the clients of this node, and decides which keys must be announced."""
+    """Assigns anonymous numbers to a gateway's clients, and builds the messages that announce each key's client."""
 
     def __init__(self, first_number: int):
-        """Start counting at ``first_number``. It should exceed the numbers of earlier runs, which peers may hold."""
+        """Number the clients from ``first_number`` on. It should exceed the numbers of earlier runs, which peers may
+        hold.
+        """
         self._next_number = first_number
         self._numbers: BoundedDict[str, int] = BoundedDict(max_size=MAX_ENTRIES)
         self._announced: dict[bytes, tuple[str, int]] = {}
@@ -52,7 +57,7 @@ class OriginAnnouncer:
     def announce(
         self, keys: Iterable[tuple[bytes, str, int]], *, now_ms: int, again: bool = False
     ) -> list[ActionOrigins]:
-        """Return the messages for these keys, each given with its source and sender.
+        """Return the messages that announce the origins of ``keys``, which are (public key, source, sender) tuples.
 
         Keys that were announced recently are left out, unless ``again`` is set. A steady client thus causes almost no
         extra messages.
@@ -79,13 +84,13 @@ class OriginAnnouncer:
 
 
 class PeerOrigins:
-    """The most recent announcements of peers."""
+    """The client and sender numbers that peers have announced for signing keys. The oldest entries are evicted."""
 
     def __init__(self) -> None:
         self._origins: OrderedDict[tuple[str, bytes], Origin] = OrderedDict()
 
     def record(self, peer_id: str, origins: ActionOrigins) -> None:
-        """Record an announcement. Raises MalformedEncoding if its lists differ in length."""
+        """Store the origins that a peer has announced. Raises MalformedEncoding if the lists differ in length."""
         if not len(origins.keys) == len(origins.clients) == len(origins.senders):
             raise MalformedEncoding("keys, clients and senders must have the same length", field="action_origins")
         for key, client, sender in zip(origins.keys, origins.clients, origins.senders, strict=True):
@@ -95,5 +100,5 @@ class PeerOrigins:
             self._origins.popitem(last=False)
 
     def get(self, peer_id: str, public_key: bytes) -> Origin:
-        """Return the origin that a peer has announced for a key, or UNKNOWN."""
+        """Return the (client, sender) numbers that a peer has announced for a key, or UNKNOWN."""
         return self._origins.get((peer_id, public_key), UNKNOWN)

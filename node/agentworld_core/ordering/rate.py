@@ -1,7 +1,9 @@
-"""Rate limit for the actions of each source: a token bucket.
+"""A token-bucket rate limiter for the actions of each source.
 
-All arithmetic is in integers. A bucket is stored as the time at which it is full again, so a full one needs no memory.
-Times are milliseconds of any clock. While the clock does not go forward, buckets do not refill.
+All arithmetic uses integers. The limiter has an internal clock that advances by ``per_second`` units per millisecond,
+and an action costs 1000 units. A bucket is stored as the internal time at which it will be full again, so a full bucket
+needs no memory. The caller's times are milliseconds of any clock. Buckets do not refill while that clock stands still
+or goes backward.
 """
 
 from __future__ import annotations
@@ -12,29 +14,29 @@ from agentworld_core.dataclass import dataclass
 
 MAX_SOURCES = 65_536
 _ACTION = 1000
-"""Cost of an action, in the unit of which a bucket regains ``per_second`` each millisecond."""
+"""The cost of one action in units of the internal clock. A bucket refills by ``per_second`` units per millisecond."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class RateLimit:
-    """The lasting rate in actions a second, and the size of the bucket; both are at least 1."""
+    """A token-bucket limit: the sustained rate in actions per second, and the bucket size. Both must be at least 1."""
 
     per_second: int
     burst: int
 
 
 class RateLimiter:
-    """The token buckets of all sources: in any time span, each may send ``burst`` actions and ``per_second`` a second.
+    """A token bucket for each source, which allows ``burst`` actions at once plus ``per_second`` actions per second.
 
-    The limiter keeps at most ``max_sources`` buckets that are not full. At this limit, a new source must wait. If it
-    displaced the bucket of another source, that one would start again with a full bucket.
+    The limiter tracks at most ``max_sources`` buckets that are not full. At this limit a new source must wait, because
+    evicting another source's bucket would let that source start again with a full one.
     """
 
     def __init__(self, limit: RateLimit, *, max_sources: int = MAX_SOURCES):
         self.limit = limit
         self._max_sources = max_sources
         self._full_at: dict[str, int] = {}
-        # A heap with each source once, and a time before which its bucket is not full.
+        # A min-heap with one entry per source, keyed by a lower bound of the time at which its bucket is full.
         self._queue: list[tuple[int, str]] = []
         self._clock = 0
         self._last_ms: int | None = None
@@ -43,7 +45,7 @@ class RateLimiter:
         return len(self._full_at)
 
     def take(self, source: str, *, now_ms: int, most: int = 1) -> int:
-        """Returns how many of ``most`` actions the source may send now, and takes them from its bucket."""
+        """Take tokens for up to ``max_count`` actions from the source's bucket, and return how many are allowed."""
         now = self._advance(now_ms)
         is_new = source not in self._full_at
         if is_new and not self._has_room(now):
@@ -58,9 +60,9 @@ class RateLimiter:
         return taken
 
     def wait_ms(self, source: str, *, now_ms: int, count: int = 1) -> int:
-        """Returns the milliseconds until the source may send ``count`` actions, or a burst if that is less.
+        """Return the milliseconds until the source may send ``count`` actions, or a full burst if that is fewer.
 
-        At the limit of buckets, a new source may have to wait longer.
+        If the limiter is tracking its maximum number of sources, a new source may have to wait longer than this.
         """
         now = self._advance(now_ms)
         if source not in self._full_at and not self._has_room(now):
@@ -70,17 +72,18 @@ class RateLimiter:
         return -(-max(0, wait) // self.limit.per_second)
 
     def _advance(self, now_ms: int) -> int:
-        """Returns the time that has passed while the clock went forward, in units of which an action costs 1000."""
+        """Advance the internal clock to ``now_ms`` and return its value. A backward step of ``now_ms`` is ignored."""
         if self._last_ms is not None:
             self._clock += max(0, now_ms - self._last_ms) * self.limit.per_second
         self._last_ms = now_ms
         return self._clock
 
     def _missing(self, source: str, now: int) -> int:
+        """Return how many internal clock units the source's bucket is below full."""
         return max(0, self._full_at.get(source, now) - now)
 
     def _has_room(self, now: int) -> bool:
-        """True when there is room for one more bucket, if necessary in place of a full one."""
+        """Return whether one more source can be tracked, evicting a source whose bucket has refilled if necessary."""
         if len(self._full_at) < self._max_sources:
             return True
         while self._queue[0][0] <= now:

@@ -19,10 +19,10 @@ Name = str | int
 
 
 class Queue:
-    """A node of the tree. Only leaves hold actions.
+    """A node in the mempool's tree of round-robin queues. Only leaves hold actions.
 
-    ``count`` and ``bytes`` measure the waiting actions of a leaf or of a leaf's parent. Higher levels do not keep them,
-    because nobody needs them there and every action would pay for it.
+    ``count`` and ``bytes`` measure the pending actions of a leaf or of a leaf's parent. Higher levels do not maintain
+    them, because they are not needed there and would add work for every action.
     """
 
     __slots__ = ("_last_served", "_new", "_new_first", "_served", "action_ids", "bytes", "count", "name", "parent")
@@ -33,24 +33,28 @@ class Queue:
         self.count = 0
         self.bytes = 0
         self.action_ids: dict[str, None] = {}
+        # The children that have not had a turn yet, and the others in the order of their next turn.
         self._new: dict[Name, Queue] = {}
         self._served: dict[Name, Queue] = {}
         self._new_first = True
         self._last_served: Queue | None = None
 
     def find(self, name: Name) -> Queue | None:
-        """Return the child with this name, or None."""
+        """Return the child queue with this name, or None."""
         return self._served.get(name) or self._new.get(name)
 
     def open(self, name: Name) -> Queue:
-        """Return the child with this name, and create it if needed. The caller must add an action below it."""
+        """Return the child queue with this name, creating it if needed.
+
+        The caller must add an action below it, because empty queues are deleted only when an action is removed.
+        """
         child = self._served.get(name) or self._new.get(name)
         if child is None:
             child = self._new[name] = Queue(name, self)
         return child
 
     def add(self, leaf: Queue, action_id: str, size: int) -> None:
-        """Append an action to a leaf that is a child of this queue."""
+        """Append an action to ``leaf``, which must be a child of this queue, and update the totals of both."""
         leaf.action_ids[action_id] = None
         leaf.count += 1
         leaf.bytes += size
@@ -70,7 +74,7 @@ class Queue:
         self.end_turn(leaf, not leaf.count)
 
     def end_turn(self, child: Queue, is_empty: bool) -> None:
-        """Move a child to the back, or delete it if it is empty; then do the same for this queue."""
+        """Move a child that has had its turn to the back, or delete it if it is empty. Repeat this up to the root."""
         if child is self._last_served and not is_empty:
             self._new_first = True
         else:
@@ -85,9 +89,9 @@ class Queue:
             self.parent.end_turn(self, is_empty and not self._served and not self._new)
 
     def in_turns(self, read: Callable[[Queue], Iterator[T]]) -> Iterator[T]:
-        """Yield the items that ``read`` yields for each leaf, in scheduling order.
+        """Interleave the items that ``read`` yields for each leaf below this queue, in round-robin order.
 
-        The cost follows the number of items consumed, not the number of queues.
+        The cost is proportional to the number of items consumed, not to the number of queues.
         """
         if self.action_ids:
             return read(self)
@@ -97,6 +101,7 @@ class Queue:
         return round_robin(child.in_turns(read) for child in children)
 
     def _children(self) -> Iterator[Queue]:
+        """Yield the children in scheduling order, alternating between new ones and ones that have had a turn."""
         first, second = (self._new, self._served) if self._new_first else (self._served, self._new)
         for pair in zip_longest(first.values(), second.values()):
             yield from filter(None, pair)
