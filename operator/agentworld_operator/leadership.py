@@ -14,7 +14,7 @@ from typing import Protocol
 
 from agentworld_client.util.clock import lease_time
 from agentworld_core.dataclass import dataclass
-from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite, lease_spec, record_of
+from agentworld_core.ordering.lease import LeaseKeeper, LeaseTimings, LeaseWrite, lease_spec, parse_lease_record
 from agentworld_operator.errors import AlreadyExists, Conflict, KubernetesError, NotLeading
 from agentworld_operator.kube import KubernetesApi
 from agentworld_operator.queue import WorkQueue
@@ -167,7 +167,7 @@ class Leadership:
             async with asyncio.timeout(RETRY_SECONDS):
                 state.live = await self._kube.get("Lease", namespace, LEASE)
                 state.namespace_deleted = state.namespace_deleted and state.live is None
-                state.keeper.observe(self._now_ms(), None if state.live is None else record_of(state.live))
+                state.keeper.observe(self._now_ms(), None if state.live is None else parse_lease_record(state.live))
                 started = self._now_ms()
                 decision = state.keeper.decide(started, wanted=wanted)
                 if isinstance(decision, int):
@@ -185,7 +185,7 @@ class Leadership:
                 raise
         else:
             state.namespace_deleted = False
-            state.keeper.written(started, record_of(state.live))
+            state.keeper.note_written(started, parse_lease_record(state.live))
 
     async def _write(self, namespace: str, live: Object | None, wanted: LeaseWrite) -> Object:
         spec = lease_spec((live or {}).get("spec") or {}, wanted, now=lease_time())

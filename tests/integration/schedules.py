@@ -37,7 +37,7 @@ from agentworld_core.messages import (
     Vote,
     WorldBlock,
 )
-from agentworld_core.ordering.mempool import GAP_MS, BatchLimits, Mempool, MempoolLimits
+from agentworld_core.ordering.mempool import SMALL_GAP_WAIT_MS, BatchLimits, Mempool, MempoolLimits
 from agentworld_core.signing import Ed25519Signer, add_signature, sign
 from agentworld_core.world.actions import make_action, sign_action
 from agentworld_core.world.modules.capacity import MIN_STATE_LIMIT
@@ -120,7 +120,7 @@ class History:
             key_id=key.key_id,
             timestamp_ms=self.chain.time_ms + self.rng.randrange(2000),
         )
-        actions = self.mempool.take_batch(GAP_MS)
+        actions = self.mempool.take_batch(SMALL_GAP_WAIT_MS)
         block, batch, execution = make_block(self.chain, actions, header, key, directory=directory)
         self._take(execution, BlockBundle(block, batch, self._certificate(block)))
 

@@ -325,12 +325,12 @@ class KeepsTheFirstDirectory(SimNode):
 
 
 def hold_too_long(patch: pytest.MonkeyPatch) -> None:
-    written = LeaseKeeper.written
+    written = LeaseKeeper.note_written
 
     def greedy(self: LeaseKeeper, started_ms: int, record: LeaseRecord) -> None:
         written(self, started_ms + 2 * record.duration_ms, record)
 
-    patch.setattr(LeaseKeeper, "written", greedy)
+    patch.setattr(LeaseKeeper, "note_written", greedy)
 
 
 def take_too_early(patch: pytest.MonkeyPatch) -> None:
@@ -338,12 +338,12 @@ def take_too_early(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_the_term(patch: pytest.MonkeyPatch) -> None:
-    write = LeaseKeeper._write
+    write = LeaseKeeper._build_write
 
     def same(self: LeaseKeeper, holder: str | None, term: int) -> Any:
         return write(self, holder, 1 if self._record is None or holder is None else self._record.term)
 
-    patch.setattr(LeaseKeeper, "_write", same)
+    patch.setattr(LeaseKeeper, "_build_write", same)
 
 
 # Evidence, the hand-over
@@ -375,7 +375,7 @@ def hold_what_was_given(patch: pytest.MonkeyPatch) -> None:
 
     patch.setattr(LeaseKeeper, "decide", greedy)
     patch.setattr(LeaseKeeper, "observe", _observe_nothing_new(LeaseKeeper.observe))
-    patch.setattr(LeaseKeeper, "written", _keep_holding(LeaseKeeper.written))
+    patch.setattr(LeaseKeeper, "note_written", _keep_holding(LeaseKeeper.note_written))
 
 
 def _hands_over(keeper: LeaseKeeper, decision: LeaseWrite | int) -> bool:

@@ -449,7 +449,7 @@ class SimNode:
         def arrive() -> None:
             stored = self.world.lease_store.write(self.name, wish) if not self.world.lease_store.away else None
             if stored is not None and fate > 0.05:
-                self.keeper.written(started, stored)
+                self.keeper.note_written(started, stored)
                 self.world.oracles.lease_checked()
                 self.report_lease()
                 if stored.holder not in (None, self.name):

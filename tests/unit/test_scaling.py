@@ -19,7 +19,7 @@ from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.solo import solo_block
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Round
-from agentworld_core.ordering.mempool import GAP_MS, BatchLimits, Mempool, MempoolLimits
+from agentworld_core.ordering.mempool import SMALL_GAP_WAIT_MS, BatchLimits, Mempool, MempoolLimits
 from agentworld_core.signing import sign
 from agentworld_core.world.state import ObjectRecord, StateDraft
 from agentworld_node.ledger.ledger import Ledger
@@ -134,8 +134,8 @@ def test_the_work_of_the_mempool_does_not_grow_with_the_backlog() -> None:
             mempool.add(action(f"agent-{number}", 1))
         newcomer = action("newcomer", 1)
         admission = count_lines(lambda: mempool.add(newcomer))
-        assert len(mempool.take_batch(GAP_MS)) == 32
-        return admission, count_lines(lambda: mempool.take_batch(GAP_MS))
+        assert len(mempool.take_batch(SMALL_GAP_WAIT_MS)) == 32
+        return admission, count_lines(lambda: mempool.take_batch(SMALL_GAP_WAIT_MS))
 
     (short_admission, short_batch), (long_admission, long_batch) = lines_with(backlog=100), lines_with(backlog=3_000)
     assert long_admission < 1.2 * short_admission

@@ -81,12 +81,12 @@ class DeferredActions:
             self._may_defer_burst, self._busy_until_ms = False, now_ms + STALL_MS
         for position, entry in enumerate(entries):
             action = entry.action
-            encoded, known = encode(action), self._entries.get(action.action_id)
-            if known is not None and encode(known.action) == encoded:
+            encoded, existing = encode(action), self._entries.get(action.action_id)
+            if existing is not None and encode(existing.action) == encoded:
                 continue
             nonce = action.actor_id, action.nonce
             is_full = len(self._entries) >= MAX_ACTIONS or self.bytes + len(encoded) > MAX_BYTES
-            if known is not None or nonce in self._nonces or is_full:
+            if existing is not None or nonce in self._nonces or is_full:
                 return entries[position:]
             self._entries[action.action_id] = entry
             self._nonces.add(nonce)

@@ -28,7 +28,7 @@ from agentworld_core.errors import InvalidField, NotFound, StateMismatch, Unsupp
 from agentworld_core.membership.directory import check_threshold, find_member
 from agentworld_core.messages import Directory, KeySignature, Parameters
 
-PATIENCE = 4
+MAX_DURATION_FACTOR = 4
 """A node caps the duration that a lease record states at this multiple of its own configured duration."""
 
 
@@ -51,11 +51,11 @@ class LeaseTimings:
         if self.retry_period_ms <= 0:
             raise InvalidField("must be positive", field="retry_period_ms", value=self.retry_period_ms)
         if self.duration_ms <= self.renew_deadline_ms:
-            says = "must be longer than the renew deadline"
-            raise InvalidField(says, field="duration_ms", value=self.duration_ms)
+            detail = "must be longer than the renew deadline"
+            raise InvalidField(detail, field="duration_ms", value=self.duration_ms)
         if self.renew_deadline_ms * 5 <= self.retry_period_ms * 6:
-            says = "must be longer than 1.2 retry periods"
-            raise InvalidField(says, field="renew_deadline_ms", value=self.renew_deadline_ms)
+            detail = "must be longer than 1.2 retry periods"
+            raise InvalidField(detail, field="renew_deadline_ms", value=self.renew_deadline_ms)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -119,9 +119,9 @@ class LeaseKeeper:
         if record is None:
             self._record = None
             return
-        known = self._record
+        previous = self._record
         # Rule 2: the duration is measured from the time at which this node first sees a write.
-        if known is None or known.version != record.version or known.holder != record.holder:
+        if previous is None or previous.version != record.version or previous.holder != record.holder:
             self._seen_at_ms = now_ms
         self._record = record
         self._highest_term = max(self._highest_term, record.term)
@@ -130,7 +130,7 @@ class LeaseKeeper:
         if record.holder != self.holder_id or record.term != self._held_term:
             self._held_until_ms = None
 
-    def written(self, started_ms: int, record: LeaseRecord) -> None:
+    def note_written(self, started_ms: int, record: LeaseRecord) -> None:
         """Record that this node has written ``record`` to the lease store.
 
         ``started_ms`` is the time before the write.
@@ -193,17 +193,17 @@ class LeaseKeeper:
                 # As in a release, this node stops being the sequencer before the write. The record goes directly to the
                 # successor, so no third node can acquire the lease in between.
                 self._held_until_ms = None
-                return self._write(successor, self._highest_term + 1)
-            return self._decide_own(record, now_ms, wanted=wanted)
+                return self._build_write(successor, self._highest_term + 1)
+            return self._decide_as_holder(record, now_ms, wanted=wanted)
         if not wanted:
             return now_ms + self.timings.retry_period_ms
         if self._cooldown_until_ms is not None and now_ms < self._cooldown_until_ms:
             return self._cooldown_until_ms
         if record is not None and record.holder is not None and not self._has_expired(record, now_ms):
             return self._seen_at_ms + self._duration(record)
-        return self._write(self.holder_id, self._highest_term + 1)
+        return self._build_write(self.holder_id, self._highest_term + 1)
 
-    def _decide_own(self, record: LeaseRecord, now_ms: int, *, wanted: bool) -> LeaseWrite | int:
+    def _decide_as_holder(self, record: LeaseRecord, now_ms: int, *, wanted: bool) -> LeaseWrite | int:
         """Decide the next step when the record names this node: release, reacquire in a higher term, renew or wait."""
         if not wanted:
             # Release the lease, so that other nodes need not wait for it to expire. This node stops being the sequencer
@@ -211,17 +211,17 @@ class LeaseKeeper:
             # out of the election for one lease duration.
             self._held_until_ms = None
             self._cooldown_until_ms = now_ms + self.timings.duration_ms
-            return self._write(None, record.term)
+            return self._build_write(None, record.term)
         if record.term < self._highest_term or record.term == self._others_term:
             # The term is fenced off, or the record was edited. Another holder may have proposed in this term, and a
             # term must have only one holder.
-            return self._write(self.holder_id, self._highest_term + 1)
-        due = self._renewed_at_ms + self.timings.retry_period_ms
-        if self.is_held(now_ms) and now_ms < due:
-            return due
-        return self._write(self.holder_id, record.term)
+            return self._build_write(self.holder_id, self._highest_term + 1)
+        renew_at_ms = self._renewed_at_ms + self.timings.retry_period_ms
+        if self.is_held(now_ms) and now_ms < renew_at_ms:
+            return renew_at_ms
+        return self._build_write(self.holder_id, record.term)
 
-    def _write(self, holder: str | None, term: int) -> LeaseWrite:
+    def _build_write(self, holder: str | None, term: int) -> LeaseWrite:
         return LeaseWrite(
             holder=holder,
             term=term,
@@ -233,8 +233,12 @@ class LeaseKeeper:
         return now_ms >= self._seen_at_ms + self._duration(record)
 
     def _duration(self, record: LeaseRecord) -> int:
-        own = self.timings.duration_ms
-        return min(record.duration_ms, PATIENCE * own) if record.duration_ms > 0 else own
+        own_duration_ms = self.timings.duration_ms
+        return (
+            min(record.duration_ms, MAX_DURATION_FACTOR * own_duration_ms)
+            if record.duration_ms > 0
+            else own_duration_ms
+        )
 
 
 # Transfer of the lease at the request of governance.
@@ -242,7 +246,7 @@ class LeaseKeeper:
 # A request names the current term. The transfer raises the term, so a request cannot be replayed, and an unused request
 # expires. A transfer affects only liveness, because any member may be the sequencer at any time.
 
-LONGEST_MS = 10 * 60_000
+MAX_TRANSFER_VALIDITY_MS = 10 * 60_000
 """A transfer request may expire at most this far in the future."""
 
 
@@ -290,14 +294,16 @@ def check_transfer(
     if request.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=request.world_id)
     check_threshold(request, directory, revoked_key_ids=revoked_key_ids)
-    if not now_ms < request.expires_at_ms <= now_ms + LONGEST_MS:
+    if not now_ms < request.expires_at_ms <= now_ms + MAX_TRANSFER_VALIDITY_MS:
         remedy = "sign it again, and see that the clocks are right"
         raise InvalidField(
             "is over, or too far ahead", field="expires_at_ms", value=request.expires_at_ms, remedy=remedy
         )
     if find_member(directory, request.target_id) is None:
-        known = ", ".join(member.member_id for member in directory.members[:8])
-        raise NotFound("is not a validator of this world", field="target_id", value=request.target_id, remedy=known)
+        member_ids = ", ".join(member.member_id for member in directory.members[:8])
+        raise NotFound(
+            "is not a validator of this world", field="target_id", value=request.target_id, remedy=member_ids
+        )
 
 
 def check_term(request: WriterTransfer, writer: Writer) -> None:
@@ -305,8 +311,8 @@ def check_term(request: WriterTransfer, writer: Writer) -> None:
     if writer.holder_id is None:
         raise StateMismatch("there is no writer now", field="term", value=request.term, remedy="wait for one")
     if request.term != writer.term:
-        says = f"the writer is {writer.holder_id} by now, in term {writer.term}"
-        raise StateMismatch(says, field="term", value=request.term, remedy="sign it again if that is still wanted")
+        detail = f"the writer is {writer.holder_id} by now, in term {writer.term}"
+        raise StateMismatch(detail, field="term", value=request.term, remedy="sign it again if that is still wanted")
 
 
 # Conversion between the lease record and a Kubernetes ``coordination.k8s.io`` Lease object.
@@ -315,7 +321,7 @@ def check_term(request: WriterTransfer, writer: Writer) -> None:
 # informational, and no node compares them.
 
 
-def record_of(body: Mapping[str, Any]) -> LeaseRecord:
+def parse_lease_record(body: Mapping[str, Any]) -> LeaseRecord:
     """Convert a Kubernetes Lease object to a LeaseRecord. A Lease that has never had a holder has term 0."""
     spec = body.get("spec") or {}
     transitions = spec.get("leaseTransitions")
@@ -327,16 +333,16 @@ def record_of(body: Mapping[str, Any]) -> LeaseRecord:
     )
 
 
-def lease_spec(before: Mapping[str, Any], wanted: LeaseWrite, *, now: str) -> dict[str, Any]:
+def lease_spec(current_spec: Mapping[str, Any], write: LeaseWrite, *, now: str) -> dict[str, Any]:
     """Return the spec of a Kubernetes Lease with a write applied to it.
 
     ``now`` is an informational timestamp for ``renewTime`` and, if the term changes, for ``acquireTime``.
     """
-    spec = dict(before)
-    if spec.get("leaseTransitions") != wanted.term - 1:
+    spec = dict(current_spec)
+    if spec.get("leaseTransitions") != write.term - 1:
         spec["acquireTime"] = now
-    spec["holderIdentity"] = wanted.holder or ""
-    spec["leaseTransitions"] = wanted.term - 1
-    spec["leaseDurationSeconds"] = max(1, -(-wanted.duration_ms // 1000))
+    spec["holderIdentity"] = write.holder or ""
+    spec["leaseTransitions"] = write.term - 1
+    spec["leaseDurationSeconds"] = max(1, -(-write.duration_ms // 1000))
     spec["renewTime"] = now
     return spec

@@ -34,15 +34,15 @@ from agentworld_core.messages import ActionBatch, ActionEnvelope, Directory
 from agentworld_core.ordering.turns import Queue
 from agentworld_core.world.actions import envelope_id
 
-GAP_MS = 500
+SMALL_GAP_WAIT_MS = 500
 """How long an action is held after a small nonce gap. The gap may never close if a node refused the missing actions."""
-BEGIN_MS = 50
+LARGE_GAP_WAIT_MS = 50
 """How long an action is held after a large nonce gap, and how long any gap holds back other agents' later actions.
 
 A large gap typically means that a program has just started, and it may be sending several actions at once.
 """
 
-GATEWAYS = 4
+FORWARDED_LIMIT_FACTOR = 4
 """For actions that a peer forwards, the per-actor limit is multiplied by this number of gateways."""
 
 RETRY_AFTER_MS = 1000
@@ -60,7 +60,7 @@ LIGHT_BYTES = 64 * 1024
 GOVERNANCE_ACTIONS = 32
 # An action that is this old and has missed this many blocks indicates a backlog. One block may have been in progress
 # when the action arrived, and a nonce gap explains a wait of up to SMALL_GAP_WAIT_MS.
-BACKLOG_MS = 2 * GAP_MS
+BACKLOG_MS = 2 * SMALL_GAP_WAIT_MS
 BACKLOG_BLOCKS = 2
 
 
@@ -92,7 +92,7 @@ class MempoolLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class PendingAction:
     """An action in the mempool, with its origin and arrival time.
 
     ``source`` is the address or peer that delivered it, or empty if unknown. ``client`` and ``sender`` group actions
@@ -118,7 +118,7 @@ class _Actor:
     highest nonce that is known to be used plus one, or 0 if none is known.
     """
 
-    following: int = 0
+    next_nonce: int = 0
     nonces: list[int] = field(default_factory=list)
     actions: dict[int, tuple[ActionEnvelope, int]] = field(default_factory=dict)
 
@@ -145,7 +145,7 @@ class Mempool:
         self.batch_limits = batch_limits
         self.bytes = 0
         self.governance_keys: frozenset[bytes] = frozenset()
-        self._arrivals: dict[str, Waiting] = {}
+        self._arrivals: dict[str, PendingAction] = {}
         # Indexed by actor id, then by public key. Any key may sign for an actor id that is not registered yet, and must
         # not be able to use up the nonces, the limit or the turns of another key.
         self._actors: dict[str, dict[bytes, _Actor]] = {}
@@ -153,7 +153,7 @@ class Mempool:
         self._keys: dict[bytes, _Key] = {}
         self._governance = Queue()
         self._ordinary = Queue()
-        self._blocks = 0
+        self._block_count = 0
         self._last_batch: tuple[ActionEnvelope, ...] = ()
         self._last_batch_was_cut = False
 
@@ -163,11 +163,11 @@ class Mempool:
     def __contains__(self, action_id: str) -> bool:
         return action_id in self._arrivals
 
-    def __iter__(self) -> Iterator[Waiting]:
+    def __iter__(self) -> Iterator[PendingAction]:
         """Iterate over all pending actions in arrival order."""
         return iter(self._arrivals.values())
 
-    def get(self, action_id: str) -> Waiting | None:
+    def get(self, action_id: str) -> PendingAction | None:
         """Return the pending action with this id, together with its origin and arrival time, or None."""
         return self._arrivals.get(action_id)
 
@@ -202,11 +202,11 @@ class Mempool:
         source: str = "",
         now_ms: int = 0,
         accepted_at_ms: int = 0,
-        following: int = 0,
-        passed_on: bool = False,
+        next_nonce: int = 0,
+        forwarded: bool = False,
         client: int = 0,
         sender: int = 0,
-    ) -> Waiting:
+    ) -> PendingAction:
         """Add a verified action and return its mempool entry. If it is already pending, return the existing entry.
 
         - ``source`` is the address or peer that delivered the action. If it is empty, no per-source limit applies.
@@ -221,21 +221,21 @@ class Mempool:
         same nonce, ActorLimit if the actor has too many pending actions, and Busy if there is no room for the sender.
         The last two include a retry delay.
         """
-        known = self._arrivals.get(action.action_id)
-        if known is not None:
-            return known
+        existing = self._arrivals.get(action.action_id)
+        if existing is not None:
+            return existing
         size = len(encode(action))
         if size > self.batch_limits.max_bytes:
-            says = f"{size} bytes exceed the {self.batch_limits.max_bytes} bytes of a whole batch"
-            raise TooLarge(says, field="payload_cbor")
+            detail = f"{size} bytes exceed the {self.batch_limits.max_bytes} bytes of a whole batch"
+            raise TooLarge(detail, field="payload_cbor")
         actors = self._actors.get(action.actor_id) or {}
         actor = actors.get(action.public_key) or _Actor()
         if action.nonce in actor.actions:
             raise NonceContested(action.nonce, waiting=actor.actions[action.nonce][0].action_id)
-        if len(actor.nonces) >= self.limits.max_per_actor * (GATEWAYS if passed_on else 1):
-            says = f"the actor has {len(actor.nonces)} actions waiting, the most it may have"
+        if len(actor.nonces) >= self.limits.max_per_actor * (FORWARDED_LIMIT_FACTOR if forwarded else 1):
+            detail = f"the actor has {len(actor.nonces)} actions waiting, the most it may have"
             raise ActorLimit(
-                says,
+                detail,
                 field="actor_id",
                 value=action.actor_id,
                 remedy="wait until some are committed",
@@ -246,24 +246,24 @@ class Mempool:
             sender = key.sender
         elif not sender:
             sender = self._new_sender(action.public_key, source=source, client=client)
-        waiting = Waiting(action, source, now_ms, accepted_at_ms, client, sender, self._blocks)
-        held = self._sources.get(source, 0)
-        if self._is_crowded(held, size, key):
-            self._check_room(waiting, size, passed_on=passed_on)
-        key = key or self._open_key(waiting)
+        entry = PendingAction(action, source, now_ms, accepted_at_ms, client, sender, self._block_count)
+        source_count = self._sources.get(source, 0)
+        if self._is_near_limit(source_count, size, key):
+            self._check_room(entry, size, forwarded=forwarded)
+        key = key or self._open_key(entry)
         if not actor.nonces:
             self._actors[action.actor_id] = actors
             actors[action.public_key] = actor
             key.actors += 1
-        actor.following = max(actor.following, following)
+        actor.next_nonce = max(actor.next_nonce, next_nonce)
         bisect.insort(actor.nonces, action.nonce)
         actor.actions[action.nonce] = (action, size)
-        self._arrivals[action.action_id] = waiting
+        self._arrivals[action.action_id] = entry
         key.client.add(key.queue, action.action_id, size)
         if source:
-            self._sources[source] = held + 1
+            self._sources[source] = source_count + 1
         self.bytes += size
-        return waiting
+        return entry
 
     def _new_sender(self, public_key: bytes, *, source: str, client: int) -> int:
         """Return an unused sender number.
@@ -288,7 +288,7 @@ class Mempool:
         limits = self.limits
         return len(self) + count <= limits.max_actions * 3 // 4 and self.bytes + size <= limits.max_bytes * 3 // 4
 
-    def _is_crowded(self, held_by_source: int, size: int, key: _Key | None) -> bool:
+    def _is_near_limit(self, source_count: int, size: int, key: _Key | None) -> bool:
         """Return whether any limit is nearly reached.
 
         If not, ``add`` can skip the detailed checks of ``_check_room``.
@@ -298,42 +298,42 @@ class Mempool:
             return True
         if not limits.max_per_source:
             return False
-        return held_by_source >= limits.max_per_source * 7 // 8 or (
+        return source_count >= limits.max_per_source * 7 // 8 or (
             key is not None and key.queue.count >= limits.max_per_source
         )
 
-    def _check_room(self, entry: Waiting, size: int, *, passed_on: bool) -> None:
+    def _check_room(self, entry: PendingAction, size: int, *, forwarded: bool) -> None:
         """Raise Busy if the action would exceed a limit, or use room that is reserved for lighter senders."""
         limits = self.limits
         sender, client = self._find_queues(entry)
         if entry.action.public_key in self.governance_keys and sender.count < GOVERNANCE_ACTIONS:
             return
         light_sender, light_client = sender.count < LIGHT_ACTIONS, client.count < LIGHT_ACTIONS
-        max_actions = _usable(limits.max_actions, light_sender=light_sender, light_client=light_client)
-        max_bytes = _usable(
+        max_actions = _usable_limit(limits.max_actions, light_sender=light_sender, light_client=light_client)
+        max_bytes = _usable_limit(
             limits.max_bytes, light_sender=sender.bytes < LIGHT_BYTES, light_client=client.bytes < LIGHT_BYTES
         )
         if len(self) >= limits.max_actions or self.bytes + size > limits.max_bytes:
-            says = f"{len(self)} actions are waiting, the most there may be"
-            raise Busy(says, remedy="try again later", retry_after_ms=RETRY_AFTER_MS)
+            detail = f"{len(self)} actions are waiting, the most there may be"
+            raise Busy(detail, remedy="try again later", retry_after_ms=RETRY_AFTER_MS)
         if len(self) >= max_actions or self.bytes + size > max_bytes:
-            raise _reserved(f"{len(self)} actions are waiting")
+            raise _reserved_error(f"{len(self)} actions are waiting")
         if not entry.source or not limits.max_per_source:
             return
-        held = self._sources.get(entry.source, 0)
-        if held >= limits.max_per_source:
-            says = f"{held} actions from the same place are waiting, the most there may be"
+        source_count = self._sources.get(entry.source, 0)
+        if source_count >= limits.max_per_source:
+            detail = f"{source_count} actions from the same place are waiting, the most there may be"
             remedy = "try again when some are committed, or through another node"
-            raise Busy(says, remedy=remedy, retry_after_ms=RETRY_AFTER_MS)
+            raise Busy(detail, remedy=remedy, retry_after_ms=RETRY_AFTER_MS)
         # An address is a single client, so only a peer has other clients to reserve room for.
-        light_client = light_client or not passed_on
-        if held >= _usable(limits.max_per_source, light_sender=light_sender, light_client=light_client):
-            raise _reserved(f"{held} actions from the same place are waiting")
+        light_client = light_client or not forwarded
+        if source_count >= _usable_limit(limits.max_per_source, light_sender=light_sender, light_client=light_client):
+            raise _reserved_error(f"{source_count} actions from the same place are waiting")
         # One key could otherwise avoid the limit of a source by sending from many addresses.
         if sender.count >= max(limits.max_per_source, limits.max_actions // 2):
-            raise _reserved(f"{sender.count} actions of the same sender are waiting")
+            raise _reserved_error(f"{sender.count} actions of the same sender are waiting")
 
-    def _find_queues(self, entry: Waiting) -> tuple[Queue, Queue]:
+    def _find_queues(self, entry: PendingAction) -> tuple[Queue, Queue]:
         """Return the scheduling queues of an action's sender and client, or empty queues if they have no actions."""
         key = self._keys.get(entry.action.public_key)
         if key is not None:
@@ -343,7 +343,7 @@ class Mempool:
         client = self._find_client(entry.source, entry.client)
         return client.find(entry.sender) or _EMPTY, client
 
-    def _open_key(self, entry: Waiting) -> _Key:
+    def _open_key(self, entry: PendingAction) -> _Key:
         """Create the scheduling state for an action's signing key, and attach the key to the queue of its sender."""
         public_key = entry.action.public_key
         if public_key in self.governance_keys:
@@ -361,20 +361,20 @@ class Mempool:
         for action_id in action_ids:
             entry = self._arrivals.pop(action_id, None)
             if entry is not None:
-                self._forget(entry.action, entry.source)
+                self._remove_from_indexes(entry.action, entry.source)
 
     def remove_block(self, action_ids: Iterable[str]) -> None:
         """Remove the actions of a committed block, and count the block as missed by all remaining actions."""
         self.remove(action_ids)
-        self._blocks += 1
+        self._block_count += 1
 
     def expire(self, now_ms: int) -> list[ActionEnvelope]:
         """Remove the actions that have been pending for longer than ``expiry_ms``, and return them in arrival order."""
         if not self.limits.expiry_ms:
             return []
-        last = now_ms - self.limits.expiry_ms
+        cutoff_ms = now_ms - self.limits.expiry_ms
         # Arrival order is not age order: actions restored after a restart have waited longer than their position says.
-        expired = [entry.action for entry in self._arrivals.values() if entry.since_ms < last]
+        expired = [entry.action for entry in self._arrivals.values() if entry.since_ms < cutoff_ms]
         self.remove(action.action_id for action in expired)
         return expired
 
@@ -391,13 +391,13 @@ class Mempool:
         """
         limits = self.batch_limits
         batch: list[ActionEnvelope] = []
-        used = 0
+        used_bytes = 0
         for action, size in self._scheduled(now_ms):
-            if len(batch) >= limits.max_actions or size <= limits.max_bytes < used + size:
+            if len(batch) >= limits.max_actions or size <= limits.max_bytes < used_bytes + size:
                 break
             if size > limits.max_bytes:
                 continue
-            used += size
+            used_bytes += size
             batch.append(action)
         self._last_batch = tuple(batch)
         return self._last_batch
@@ -409,14 +409,14 @@ class Mempool:
             return self._ready(queue.action_ids, now_ms)
 
         if self._has_backlog(now_ms):
-            ordinary = self._ordinary.in_turns(read)
+            ordinary = self._ordinary.interleave(read)
         else:
             # The next block is expected to hold every action. Round-robin would gain nothing, and would reorder the
             # actions of agents that depend on each other.
             ordinary = self._ready(self._arrivals, now_ms)
             if any(public_key in self._keys for public_key in sorted(self.governance_keys)):
                 ordinary = (item for item in ordinary if item[0].public_key not in self.governance_keys)
-        return chain(self._governance.in_turns(read), ordinary)
+        return chain(self._governance.interleave(read), ordinary)
 
     def _has_backlog(self, now_ms: int) -> bool:
         """Return whether the next block will probably be too small for all pending actions."""
@@ -435,7 +435,7 @@ class Mempool:
         oldest = next(iter(self._arrivals.values()), None)
         if oldest is None:
             return False
-        return self._blocks - oldest.since_block >= BACKLOG_BLOCKS and now_ms - oldest.since_ms >= BACKLOG_MS
+        return self._block_count - oldest.since_block >= BACKLOG_BLOCKS and now_ms - oldest.since_ms >= BACKLOG_MS
 
     def _ready(self, action_ids: Iterable[str], now_ms: int) -> Iterator[tuple[ActionEnvelope, int]]:
         """Yield the actions of a queue that may be executed now, in order and with their encoded sizes.
@@ -450,26 +450,26 @@ class Mempool:
             entry = self._arrivals[action_id]
             actor = self._actors[entry.action.actor_id][entry.action.public_key]
             index = taken.get(actor, 0)
-            if not self._is_early(actor, index, now_ms):
+            if not self._waits_for_gap(actor, index, now_ms):
                 taken[actor] = index + 1
                 yield actor.actions[actor.nonces[index]]
-            elif now_ms < entry.since_ms + BEGIN_MS:
+            elif now_ms < entry.since_ms + LARGE_GAP_WAIT_MS:
                 return
 
-    def _is_early(self, actor: _Actor, index: int, now_ms: int) -> bool:
+    def _waits_for_gap(self, actor: _Actor, index: int, now_ms: int) -> bool:
         """Return whether the actor's action at ``index`` must still wait for missing lower nonces to arrive."""
         nonce = actor.nonces[index]
-        following = actor.nonces[index - 1] + 1 if index else actor.following
-        if not following or nonce <= following:
+        expected_nonce = actor.nonces[index - 1] + 1 if index else actor.next_nonce
+        if not expected_nonce or nonce <= expected_nonce:
             return False
         # At most ``max_per_actor`` actions can be in transit, so a larger gap is not expected to close.
-        wait_ms = GAP_MS if nonce - following < self.limits.max_per_actor else BEGIN_MS
+        wait_ms = SMALL_GAP_WAIT_MS if nonce - expected_nonce < self.limits.max_per_actor else LARGE_GAP_WAIT_MS
         return now_ms < self._arrivals[actor.actions[nonce][0].action_id].since_ms + wait_ms
 
-    def _forget(self, action: ActionEnvelope, source: str) -> None:
+    def _remove_from_indexes(self, action: ActionEnvelope, source: str) -> None:
         actors = self._actors[action.actor_id]
         actor = actors[action.public_key]
-        actor.following = max(actor.following, action.nonce + 1)
+        actor.next_nonce = max(actor.next_nonce, action.nonce + 1)
         _, size = actor.actions.pop(action.nonce)
         del actor.nonces[bisect.bisect_left(actor.nonces, action.nonce)]
         self.bytes -= size
@@ -491,7 +491,7 @@ class Mempool:
 _EMPTY = Queue()
 
 
-def _usable(limit: int, *, light_sender: bool, light_client: bool) -> int:
+def _usable_limit(limit: int, *, light_sender: bool, light_client: bool) -> int:
     """Return the part of a limit that a sender may fill, after subtracting the reserves that it may not use."""
     reserve = limit // RESERVE_DIVISOR
     if not light_sender:
@@ -499,7 +499,7 @@ def _usable(limit: int, *, light_sender: bool, light_client: bool) -> int:
     return limit if light_client else limit - reserve
 
 
-def _reserved(cause: str) -> Busy:
+def _reserved_error(cause: str) -> Busy:
     message = f"{cause}, and the remaining room is reserved for senders with few waiting actions"
     return Busy(message, remedy="try again when some are committed", retry_after_ms=RETRY_AFTER_MS)
 

@@ -13,7 +13,7 @@ import heapq
 from agentworld_core.dataclass import dataclass
 
 MAX_SOURCES = 65_536
-_ACTION = 1000
+_ACTION_COST = 1000
 """The cost of one action in units of the internal clock. A bucket refills by ``per_second`` units per millisecond."""
 
 
@@ -44,17 +44,17 @@ class RateLimiter:
     def __len__(self) -> int:
         return len(self._full_at)
 
-    def take(self, source: str, *, now_ms: int, most: int = 1) -> int:
+    def take(self, source: str, *, now_ms: int, max_count: int = 1) -> int:
         """Take tokens for up to ``max_count`` actions from the source's bucket, and return how many are allowed."""
         now = self._advance(now_ms)
         is_new = source not in self._full_at
         if is_new and not self._has_room(now):
             return 0
-        missing = self._missing(source, now)
-        taken = min(most, (self.limit.burst * _ACTION - missing) // _ACTION)
+        deficit = self._deficit(source, now)
+        taken = min(max_count, (self.limit.burst * _ACTION_COST - deficit) // _ACTION_COST)
         if taken <= 0:
             return 0
-        self._full_at[source] = now + missing + taken * _ACTION
+        self._full_at[source] = now + deficit + taken * _ACTION_COST
         if is_new:
             heapq.heappush(self._queue, (self._full_at[source], source))
         return taken
@@ -68,7 +68,7 @@ class RateLimiter:
         if source not in self._full_at and not self._has_room(now):
             wait = self._queue[0][0] - now
         else:
-            wait = self._missing(source, now) - max(0, self.limit.burst - count) * _ACTION
+            wait = self._deficit(source, now) - max(0, self.limit.burst - count) * _ACTION_COST
         return -(-max(0, wait) // self.limit.per_second)
 
     def _advance(self, now_ms: int) -> int:
@@ -78,7 +78,7 @@ class RateLimiter:
         self._last_ms = now_ms
         return self._clock
 
-    def _missing(self, source: str, now: int) -> int:
+    def _deficit(self, source: str, now: int) -> int:
         """Return how many internal clock units the source's bucket is below full."""
         return max(0, self._full_at.get(source, now) - now)
 

@@ -88,7 +88,7 @@ class Queue:
         if self.parent is not None:
             self.parent.end_turn(self, is_empty and not self._served and not self._new)
 
-    def in_turns(self, read: Callable[[Queue], Iterator[T]]) -> Iterator[T]:
+    def interleave(self, read: Callable[[Queue], Iterator[T]]) -> Iterator[T]:
         """Interleave the items that ``read`` yields for each leaf below this queue, in round-robin order.
 
         The cost is proportional to the number of items consumed, not to the number of queues.
@@ -97,8 +97,8 @@ class Queue:
             return read(self)
         children = self._children()
         if len(self._new) + len(self._served) == 1:
-            return next(children).in_turns(read)
-        return round_robin(child.in_turns(read) for child in children)
+            return next(children).interleave(read)
+        return round_robin(child.interleave(read) for child in children)
 
     def _children(self) -> Iterator[Queue]:
         """Yield the children in scheduling order, alternating between new ones and ones that have had a turn."""

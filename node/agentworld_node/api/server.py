@@ -42,7 +42,7 @@ from agentworld_core.messages import (
     directory_or_revocation,
 )
 from agentworld_core.ordering.lease import WriterTransfer
-from agentworld_core.ordering.mempool import Waiting
+from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.signing import unsigned_id
 from agentworld_core.world.modules.module_table import last_beat
 from agentworld_core.world.tree import MAX_KEY_BYTES
@@ -232,9 +232,9 @@ def _result(result: SubmitResult) -> dict[str, Any]:
     return _receipt_document(result.receipt) | ({"duplicate": True} if result.duplicate else {})
 
 
-def _receipt_document(receipt: Receipt | Waiting) -> dict[str, Any]:
+def _receipt_document(receipt: Receipt | PendingAction) -> dict[str, Any]:
     """Returns a receipt as JSON, or what is known of an action that waits."""
-    if isinstance(receipt, Waiting):
+    if isinstance(receipt, PendingAction):
         return {"action_id": receipt.action.action_id, "status": "pooled", "accepted_at_ms": receipt.accepted_at_ms}
     return receipt_document(receipt)
 
@@ -258,7 +258,7 @@ async def receipt(request: web.Request) -> web.Response:
         return web.json_response(answer)
     is_remote = isinstance(found, Receipt) and found.height < node.ledger.first_height
     async with request.app[LIMITS].large_response(request, is_slow=is_remote):
-        answer |= {"action": _signed(found.action)} if isinstance(found, Waiting) else await _whole(node, found)
+        answer |= {"action": _signed(found.action)} if isinstance(found, PendingAction) else await _whole(node, found)
         return web.json_response(answer)
 
 

@@ -39,7 +39,7 @@ from agentworld_core.ids import topic
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import ActionEnvelope, Actions, BlockBundle, Receipt
 from agentworld_core.ordering.deferred import DeferredActions, GossipedAction
-from agentworld_core.ordering.mempool import LIGHT_ACTIONS, RETRY_AFTER_MS, Mempool, Waiting
+from agentworld_core.ordering.mempool import LIGHT_ACTIONS, RETRY_AFTER_MS, Mempool, PendingAction
 from agentworld_core.ordering.origins import (
     MAX_MESSAGE_BYTES,
     UNKNOWN,
@@ -90,7 +90,7 @@ _DISHONEST = (MalformedEncoding, TooLarge, HashMismatch, InvalidSignature, Wrong
 class Accepted:
     """An action that is in a block or waits for one; the node knew it before when it is a ``duplicate``."""
 
-    receipt: Receipt | Waiting
+    receipt: Receipt | PendingAction
     duplicate: bool = False
 
 
@@ -162,7 +162,7 @@ class GatewayRole:
             if self.deferred and (not self._has_room(len(actions)) or any(map(self._depends_on_deferred, actions))):
                 await self.admit_deferred()
         results: list[SubmitResult] = []
-        fresh: list[Waiting] = []
+        fresh: list[PendingAction] = []
         origin = UNKNOWN
         refusal = self._refusal()
         no_room: NoRoom = {}
@@ -224,7 +224,7 @@ class GatewayRole:
     async def wait_committed(self, results: Sequence[SubmitResult], *, seconds: float) -> list[SubmitResult]:
         """Returns the results as they are when all pooled actions are settled, or after so many seconds."""
         accepted = [item.receipt for item in results if isinstance(item, Accepted)]
-        pooled = [receipt.action.action_id for receipt in accepted if isinstance(receipt, Waiting)]
+        pooled = [receipt.action.action_id for receipt in accepted if isinstance(receipt, PendingAction)]
         # Some may have been settled between their submission and here.
         await self._waiters.wait([one for one in pooled if one in self.mempool], seconds=seconds)
         return [self._latest(result) for result in results]
@@ -279,7 +279,7 @@ class GatewayRole:
             for one in self.mempool
         ]
 
-    async def receipt(self, action_id: str) -> Receipt | Waiting:
+    async def receipt(self, action_id: str) -> Receipt | PendingAction:
         """Returns the receipt of an action; NotFound when this node has not seen it.
 
         Raises the reason when the action was pooled here and can no longer be committed.
@@ -296,7 +296,7 @@ class GatewayRole:
             )
         return known
 
-    def _known(self, action_id: str) -> Receipt | Waiting | None:
+    def _known(self, action_id: str) -> Receipt | PendingAction | None:
         return self.ledger.receipt(action_id) or self.mempool.get(action_id)
 
     def _refusal(self) -> AgentWorldError | None:
@@ -359,7 +359,7 @@ class GatewayRole:
         origin: Origin,
         waited_ms: int = 0,
         accepted_at_ms: int | None = None,
-    ) -> Waiting:
+    ) -> PendingAction:
         """Puts a checked action into the mempool and returns its receipt; raises why it is refused.
 
         When there is ``no_room`` for an action, there is none for those that come with it and are of the same actor:
@@ -378,8 +378,8 @@ class GatewayRole:
                 source=source,
                 now_ms=monotonic_ms() - waited_ms,
                 accepted_at_ms=unix_ms() if accepted_at_ms is None else accepted_at_ms,
-                following=self._seen.actors().nonces(action.actor_id, action.public_key).next_free,
-                passed_on=source.startswith(PEER),
+                next_nonce=self._seen.actors().nonces(action.actor_id, action.public_key).next_free,
+                forwarded=source.startswith(PEER),
                 client=origin[0],
                 sender=origin[1],
             )
@@ -391,13 +391,13 @@ class GatewayRole:
 
     # Gossip
 
-    async def _announce(self, entries: Sequence[Waiting], *, again: bool = False) -> None:
+    async def _announce(self, entries: Sequence[PendingAction], *, again: bool = False) -> None:
         """Tell peers which client and sender the keys of these actions belong to."""
         keys = [(entry.action.public_key, self._client_of(entry), entry.sender) for entry in entries]
         for origins in self._announcer.announce(keys, now_ms=monotonic_ms(), again=again):
             await self.network.publish(self._origins_topic, encode(origins))
 
-    def _client_of(self, entry: Waiting) -> str:
+    def _client_of(self, entry: PendingAction) -> str:
         """Return the client of an action that this node took. Governance does not share the queues of its address."""
         return "governance" if entry.action.public_key in self.mempool.governance_keys else entry.source
 
@@ -412,7 +412,7 @@ class GatewayRole:
             return False
         return True
 
-    async def _publish(self, entries: Sequence[Waiting]) -> None:
+    async def _publish(self, entries: Sequence[PendingAction]) -> None:
         chunk: list[ActionEnvelope] = []
         size = 0
         for entry in entries:
@@ -546,13 +546,13 @@ class GatewayRole:
             for group in self._split_by_client(entries):
                 await self._publish(group)
 
-    def _to_repeat(self, now: float) -> list[Waiting]:
+    def _to_repeat(self, now: float) -> list[PendingAction]:
         """Return the own actions to gossip again, as many as one round may repeat.
 
         Clients and their senders take turns, each starting with the action that was gossiped longest ago. Otherwise a
         lost action of a light client would wait until the whole backlog of another client had been repeated.
         """
-        due: dict[str, dict[int, list[Waiting]]] = {}
+        due: dict[str, dict[int, list[PendingAction]]] = {}
         for action_id, since in list(self._own.items()):
             entry = self.mempool.get(action_id)
             if entry is None:
@@ -561,7 +561,7 @@ class GatewayRole:
                 break
             else:
                 due.setdefault(self._client_of(entry), {}).setdefault(entry.sender, []).append(entry)
-        chosen: list[Waiting] = []
+        chosen: list[PendingAction] = []
         size = 0
         in_turns = round_robin(round_robin(map(iter, senders.values())) for senders in due.values())
         for entry in islice(in_turns, REPEAT_ACTIONS):
@@ -577,12 +577,12 @@ class GatewayRole:
             self._own.move_to_end(entry.action.action_id)
         return chosen
 
-    def _split_by_client(self, entries: Sequence[Waiting]) -> list[list[Waiting]]:
+    def _split_by_client(self, entries: Sequence[PendingAction]) -> list[list[PendingAction]]:
         """Return one group for all clients with few actions, followed by one for each other client.
 
         A peer queues each message under one client, so a light client must not share a message with a flood.
         """
-        by_client: dict[str, list[Waiting]] = {}
+        by_client: dict[str, list[PendingAction]] = {}
         for entry in entries:
             by_client.setdefault(self._client_of(entry), []).append(entry)
         light = [entry for entry in entries if len(by_client[self._client_of(entry)]) <= LIGHT_ACTIONS]

@@ -20,7 +20,7 @@ import requests
 from agentworld_client.util.clock import lease_time
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import NotAvailable
-from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite, lease_spec, record_of
+from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite, lease_spec, parse_lease_record
 
 REQUEST_SECONDS = 4.0
 WATCH_SECONDS = 30.0
@@ -138,18 +138,18 @@ class KubernetesLeaseStore:
         if body is None:
             raise NotAvailable("there is no such Lease", field="lease", value=self._name, remedy="is the operator up?")
         self._last = body
-        return record_of(body)
+        return parse_lease_record(body)
 
     async def write(self, wanted: LeaseWrite) -> LeaseRecord | None:
         """Puts the Lease as wanted, None when it had changed or has a higher term."""
         body = self._last
-        if body is None or not wanted.may_replace(record_of(body)):
+        if body is None or not wanted.may_replace(parse_lease_record(body)):
             return None
         stored = await _in_thread(self._leases.replace, lease_body(body, wanted, now=lease_time()))
         if stored is None:
             return None
         self._last = stored
-        return record_of(stored)
+        return parse_lease_record(stored)
 
     async def changed(self) -> None:
         """Returns when the API server tells of the Lease, which it does not when the node may not watch it."""

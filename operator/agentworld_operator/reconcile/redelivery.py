@@ -20,7 +20,7 @@ from agentworld_control import conditions as reasons
 from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
 from agentworld_core.alerts.redelivery import RedeliveryRecord, next_run_ms
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ordering.lease import LeaseWrite, lease_spec, record_of
+from agentworld_core.ordering.lease import LeaseWrite, lease_spec, parse_lease_record
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import sign
 from agentworld_operator.errors import Conflict
@@ -64,10 +64,10 @@ async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) 
         return None
     # 1. A node that has taken over gives its Lease back by itself, when it has run.
     lease = scope.applier.get_owned("Lease", objects.redelivery_lease(scope.world.name, node.name))
-    if lease is None or record_of(lease).holder == node.node_id:
+    if lease is None or parse_lease_record(lease).holder == node.node_id:
         return None
     # 2. Each run has a term of its own, so that a coordinator that stood still since then is refused.
-    term = max(record_of(lease).term, seen.replay.term) + 1
+    term = max(parse_lease_record(lease).term, seen.replay.term) + 1
     taken = await _write_lease(scope, lease, f"{scope.context.settings.own_namespace}/{MANAGER}", term)
     if taken is None:
         return None

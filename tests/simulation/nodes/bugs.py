@@ -24,7 +24,7 @@ from agentworld_core.membership.directory import directory_hash
 from agentworld_core.membership.parties import seats
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation, Vote
 from agentworld_core.ordering.lease import Writer, WriterTransfer
-from agentworld_core.ordering.mempool import Waiting
+from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.world.state import NonceWindow
 from agentworld_node.action_verifier import ActionVerifier, Checked
 from agentworld_node.alerts import queue as alert_queue
@@ -175,9 +175,9 @@ def tell_before_applying(patch: pytest.MonkeyPatch) -> None:
     """Says of what waits that it is committed."""
     known = GatewayRole._known
 
-    def boasting(self: GatewayRole, action_id: str) -> Receipt | Waiting | None:
+    def boasting(self: GatewayRole, action_id: str) -> Receipt | PendingAction | None:
         found = known(self, action_id)
-        if not isinstance(found, Waiting):
+        if not isinstance(found, PendingAction):
             return found
         height, none = self.ledger.height + 1, {"position": 0, "code": "", "message": "", "first_event_id": 0}
         return Receipt(action_id=action_id, height=height, ok=True, event_count=0, **none)

@@ -18,8 +18,8 @@ from agentworld_core.messages import ActionEnvelope
 from agentworld_core.ordering.mempool import (
     BACKLOG_BLOCKS,
     BACKLOG_MS,
-    GAP_MS,
     GOVERNANCE_ACTIONS,
+    SMALL_GAP_WAIT_MS,
     BatchLimits,
     Mempool,
     MempoolLimits,
@@ -63,7 +63,7 @@ def request(mempool: Mempool, actions: Iterable[ActionEnvelope], source: str = "
 
 def commit(mempool: Mempool, count: int) -> list[str]:
     """Commit a prefix of the next batch, like a proposer that reaches its deadline, and return its actors."""
-    prefix = mempool.take_batch(GAP_MS)[:count]
+    prefix = mempool.take_batch(SMALL_GAP_WAIT_MS)[:count]
     mempool.remove_block(one.action_id for one in prefix)
     return [one.actor_id for one in prefix]
 
@@ -163,8 +163,8 @@ def test_without_a_backlog_actions_keep_their_arrival_order() -> None:
     actions = [act("bob", 1), act("bob", 2), act("bob", 3), act("ada", 1), act("bob", 4), act("eve", 1)]
     for one, source in zip(actions, "xxxxxy", strict=True):
         request(mempool, [one], source)
-    assert list(mempool.take_batch(GAP_MS)) == actions
-    assert list(mempool.take_batch(GAP_MS)) == actions, "a failed round is not a backlog"
+    assert list(mempool.take_batch(SMALL_GAP_WAIT_MS)) == actions
+    assert list(mempool.take_batch(SMALL_GAP_WAIT_MS)) == actions, "a failed round is not a backlog"
 
 
 def test_one_request_keeps_its_order_in_a_backlog() -> None:
@@ -189,7 +189,7 @@ def test_a_governance_key_goes_first_and_a_governance_kind_does_not(count: int) 
     flood(mempool, "one request", count)
     governance = [act("helper", 1, by="governor", kind="agent.register"), act("helper", 2, by="governor")]
     request(mempool, [act("impostor", kind="governance.propose"), *governance])
-    batch = mempool.take_batch(GAP_MS)
+    batch = mempool.take_batch(SMALL_GAP_WAIT_MS)
     assert list(batch[:2]) == governance
     assert batch[2].actor_id == "f0"
     assert len({one.action_id for one in batch}) == len(batch)
@@ -206,7 +206,7 @@ def test_another_key_cannot_block_the_id_that_governance_is_registering() -> Non
     mempool = pool(max_per_actor=3)
     request(mempool, [act("helper", nonce, by="squatter") for nonce in (1, 2, 3)])
     assert request(mempool, [act("helper", 3, by="governor")]) == 1
-    assert mempool.take_batch(GAP_MS)[0] == act("helper", 3, by="governor")
+    assert mempool.take_batch(SMALL_GAP_WAIT_MS)[0] == act("helper", 3, by="governor")
 
 
 def test_a_change_of_governance_applies_to_waiting_actions() -> None:
@@ -230,8 +230,8 @@ def test_every_accepted_action_is_committed_once_and_in_nonce_order(seed: int) -
         request(mempool, actions, rng.choice("xyz"), client=rng.randrange(2))
         accepted |= {one.action_id: one for one in actions if one.action_id in mempool}
         assert mempool.bytes == sum(len(encode(entry.action)) for entry in mempool)
-        prefix = mempool.take_batch(GAP_MS)[: rng.randrange(1, 5)]
-        assert bool(prefix) == mempool.is_ready(GAP_MS) == bool(len(mempool))
+        prefix = mempool.take_batch(SMALL_GAP_WAIT_MS)[: rng.randrange(1, 5)]
+        assert bool(prefix) == mempool.is_ready(SMALL_GAP_WAIT_MS) == bool(len(mempool))
         mempool.remove_block(one.action_id for one in prefix)
         committed += prefix
     assert sorted(one.action_id for one in committed) == sorted(accepted)

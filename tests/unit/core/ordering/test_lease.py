@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.ordering.lease import (
-    PATIENCE,
+    MAX_DURATION_FACTOR,
     LeaseKeeper,
     LeaseRecord,
     LeaseTimings,
@@ -44,7 +44,7 @@ def turn(keeper: LeaseKeeper, store: Store, now: int, *, wanted: bool = True, fl
     if isinstance(decision, LeaseWrite):
         stored = store.write(decision)
         if stored is not None:
-            keeper.written(now, stored)
+            keeper.note_written(now, stored)
         if decision.holder is None:
             return "release"
         return "renew" if before is not None and decision.term == before.term else "acquire"
@@ -212,7 +212,7 @@ def test_never_two_holders_and_never_a_term_twice_whatever_the_delays(seed: int)
             stored = store.write(decision)
             now += late
             if stored is not None and rng.random() < 0.9:
-                keeper.written(mine, stored)
+                keeper.note_written(mine, stored)
         if store.record is not None and store.record.holder is not None:
             assert owners.setdefault(store.record.term, store.record.holder) == store.record.holder
         holders = [item for item, keeper in keepers.items() if keeper.is_held(now + offsets[item])]
@@ -231,10 +231,10 @@ def test_a_record_that_names_a_stranger_for_ever_is_waited_for_a_few_durations_a
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     turn(a, store, 100)
     edited(store, holder="somebody", duration_ms=86_400_000)
-    assert turn(a, store, 110) == 110 + PATIENCE * 50
+    assert turn(a, store, 110) == 110 + MAX_DURATION_FACTOR * 50
     assert not a.is_held(110)
-    assert a.expires_in(110) == PATIENCE * 50
-    assert turn(a, store, 110 + PATIENCE * 50) == "acquire"
+    assert a.expires_in(110) == MAX_DURATION_FACTOR * 50
+    assert turn(a, store, 110 + MAX_DURATION_FACTOR * 50) == "acquire"
     assert a.view(310) == (2, "a")
 
 

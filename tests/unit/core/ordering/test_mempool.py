@@ -4,7 +4,14 @@ import pytest
 
 from agentworld_core.codec import encode
 from agentworld_core.errors import ActorLimit, Busy, InvalidField, NonceUsed, TooLarge
-from agentworld_core.ordering.mempool import BEGIN_MS, GAP_MS, RETRY_AFTER_MS, BatchLimits, Mempool, MempoolLimits
+from agentworld_core.ordering.mempool import (
+    LARGE_GAP_WAIT_MS,
+    RETRY_AFTER_MS,
+    SMALL_GAP_WAIT_MS,
+    BatchLimits,
+    Mempool,
+    MempoolLimits,
+)
 from agentworld_core.planning.node_config import NodeConfig
 from tests.unit.core.ordering.actions import action, from_source
 
@@ -16,7 +23,7 @@ def pool(*, max_actions: int = 100, max_per_actor: int = 100, max_bytes: int = 1
     return Mempool(limits, BatchLimits(max_actions=512, max_bytes=batch))
 
 
-def places(mempool: Mempool, now_ms: int = GAP_MS, **limits: int) -> list[tuple[str, int]]:
+def places(mempool: Mempool, now_ms: int = SMALL_GAP_WAIT_MS, **limits: int) -> list[tuple[str, int]]:
     mempool.batch_limits = BatchLimits(**limits) if limits else mempool.batch_limits
     return [(item.actor_id, item.nonce) for item in mempool.take_batch(now_ms)]
 
@@ -54,7 +61,7 @@ def test_one_actor_has_its_limit_and_others_do_not_feel_it() -> None:
         mempool.add(action("a", 2))
     assert caught.value.retry_after_ms == RETRY_AFTER_MS
     assert mempool.add(action("b", 1))
-    assert mempool.add(action("a", 2), passed_on=True), "another node has counted it"
+    assert mempool.add(action("a", 2), forwarded=True), "another node has counted it"
 
 
 def test_a_full_mempool_refuses_the_new_and_keeps_the_old() -> None:
@@ -125,7 +132,7 @@ def test_by_default_10000_actions_wait_256_of_one_actor_and_a_batch_has_512() ->
 
 
 def test_an_empty_mempool_gives_an_empty_batch() -> None:
-    assert pool().take_batch(GAP_MS) == ()
+    assert pool().take_batch(SMALL_GAP_WAIT_MS) == ()
 
 
 def test_who_sends_more_pushes_nobody_out() -> None:
@@ -216,57 +223,57 @@ def test_a_node_gives_a_source_half_of_the_places_that_it_is_told_to_have() -> N
 def test_an_action_waits_a_moment_for_those_that_its_agent_signed_before() -> None:
     mempool = pool()
     for nonce in (7, 8):
-        mempool.add(action("a", nonce), now_ms=100, following=5)
-    assert not mempool.is_ready(99 + GAP_MS)
-    assert mempool.take_batch(99 + GAP_MS) == ()
+        mempool.add(action("a", nonce), now_ms=100, next_nonce=5)
+    assert not mempool.is_ready(99 + SMALL_GAP_WAIT_MS)
+    assert mempool.take_batch(99 + SMALL_GAP_WAIT_MS) == ()
     mempool.add(action("b", 3), now_ms=100)
-    assert not mempool.is_ready(99 + BEGIN_MS)
-    assert mempool.is_ready(100 + BEGIN_MS)
-    assert [one.actor_id for one in mempool.take_batch(100 + BEGIN_MS)] == ["b"], "others do not wait so long"
-    mempool.add(action("a", 5), now_ms=200, following=5)
+    assert not mempool.is_ready(99 + LARGE_GAP_WAIT_MS)
+    assert mempool.is_ready(100 + LARGE_GAP_WAIT_MS)
+    assert [one.actor_id for one in mempool.take_batch(100 + LARGE_GAP_WAIT_MS)] == ["b"], "others do not wait so long"
+    mempool.add(action("a", 5), now_ms=200, next_nonce=5)
     assert [one.nonce for one in mempool.take_batch(200)] == [5, 3]
-    mempool.add(action("a", 6), now_ms=200, following=5)
+    mempool.add(action("a", 6), now_ms=200, next_nonce=5)
     assert [one.nonce for one in mempool.take_batch(200) if one.actor_id == "a"] == [5, 6, 7, 8]
 
 
 def test_a_gap_that_stays_holds_up_nothing_for_long() -> None:
     mempool = pool()
-    mempool.add(action("a", 7), now_ms=100, following=5)
-    assert [one.nonce for one in mempool.take_batch(100 + GAP_MS)] == [7]
-    mempool.add(action("a", 8), now_ms=99 + GAP_MS, following=5)
-    assert [one.nonce for one in mempool.take_batch(100 + GAP_MS)] == [7, 8], "it has waited for both"
+    mempool.add(action("a", 7), now_ms=100, next_nonce=5)
+    assert [one.nonce for one in mempool.take_batch(100 + SMALL_GAP_WAIT_MS)] == [7]
+    mempool.add(action("a", 8), now_ms=99 + SMALL_GAP_WAIT_MS, next_nonce=5)
+    assert [one.nonce for one in mempool.take_batch(100 + SMALL_GAP_WAIT_MS)] == [7, 8], "it has waited for both"
 
 
 def test_a_program_that_begins_may_send_several_actions_at_once() -> None:
     mempool = pool()
-    mempool.add(action("a", 2_000), now_ms=100, following=5)
-    assert not mempool.is_ready(99 + BEGIN_MS)
-    mempool.add(action("a", 1_000), now_ms=99 + BEGIN_MS, following=5)
-    mempool.add(action("a", 1_001), now_ms=99 + BEGIN_MS, following=5)
-    assert not mempool.is_ready(98 + 2 * BEGIN_MS)
-    assert [one.nonce for one in mempool.take_batch(99 + 2 * BEGIN_MS)] == [1_000, 1_001, 2_000]
+    mempool.add(action("a", 2_000), now_ms=100, next_nonce=5)
+    assert not mempool.is_ready(99 + LARGE_GAP_WAIT_MS)
+    mempool.add(action("a", 1_000), now_ms=99 + LARGE_GAP_WAIT_MS, next_nonce=5)
+    mempool.add(action("a", 1_001), now_ms=99 + LARGE_GAP_WAIT_MS, next_nonce=5)
+    assert not mempool.is_ready(98 + 2 * LARGE_GAP_WAIT_MS)
+    assert [one.nonce for one in mempool.take_batch(99 + 2 * LARGE_GAP_WAIT_MS)] == [1_000, 1_001, 2_000]
 
 
 def test_agents_of_one_program_may_build_on_each_other() -> None:
     mempool = pool()
-    mempool.add(action("a", 5), now_ms=100, following=5)
-    mempool.add(action("b", 1_000), now_ms=100, following=5)  # which has acted before, and begins anew
-    mempool.add(action("a", 6), now_ms=100, following=5)
-    assert places(mempool, 99 + BEGIN_MS) == [("a", 5)]
-    assert places(mempool, 100 + BEGIN_MS) == [("a", 5), ("b", 1_000), ("a", 6)]
+    mempool.add(action("a", 5), now_ms=100, next_nonce=5)
+    mempool.add(action("b", 1_000), now_ms=100, next_nonce=5)  # which has acted before, and begins anew
+    mempool.add(action("a", 6), now_ms=100, next_nonce=5)
+    assert places(mempool, 99 + LARGE_GAP_WAIT_MS) == [("a", 5)]
+    assert places(mempool, 100 + LARGE_GAP_WAIT_MS) == [("a", 5), ("b", 1_000), ("a", 6)]
 
 
 def test_nobody_holds_up_others_for_long() -> None:
     mempool = pool()
-    mempool.add(action("a", 5_000), now_ms=100, following=5)
+    mempool.add(action("a", 5_000), now_ms=100, next_nonce=5)
     mempool.add(action("b", 1), now_ms=100)
-    for passed in range(0, BEGIN_MS + 1, 10):  # each of these begins to wait now
-        mempool.add(action("a", 4_000 - 30 * passed), now_ms=100 + passed, following=5)
-    assert places(mempool, 100 + BEGIN_MS) == [("b", 1)]
+    for passed in range(0, LARGE_GAP_WAIT_MS + 1, 10):  # each of these begins to wait now
+        mempool.add(action("a", 4_000 - 30 * passed), now_ms=100 + passed, next_nonce=5)
+    assert places(mempool, 100 + LARGE_GAP_WAIT_MS) == [("b", 1)]
 
 
 @pytest.mark.parametrize(("following", "nonce"), [(0, 9), (5, 5), (5, 4)])
 def test_who_is_new_or_goes_on_waits_for_nothing(following: int, nonce: int) -> None:
     mempool = pool()
-    mempool.add(action("a", nonce), now_ms=100, following=following)
+    mempool.add(action("a", nonce), now_ms=100, next_nonce=following)
     assert mempool.is_ready(100)

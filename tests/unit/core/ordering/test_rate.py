@@ -27,7 +27,7 @@ def test_in_no_time_a_source_sends_more_than_a_burst_and_its_rate(limit, steps, 
     sent: dict[str, list[tuple[int, int]]] = {}
     for passed, source, most in steps:
         now += passed
-        taken = limiter.take(source, now_ms=now, most=most)
+        taken = limiter.take(source, now_ms=now, max_count=most)
         assert 0 <= taken <= most
         sent.setdefault(source, []).append((now, taken))
         assert len(limiter) <= room
@@ -50,7 +50,7 @@ def test_it_does_what_a_bucket_with_exact_fractions_does(limit, steps, room):
         partial = [name for name, level in levels.items() if level < limit.burst]
         # Only who has a full bucket may have to wait for the others, and only while there are too many of them.
         may = 0 if source not in partial and len(partial) >= room else min(most, int(levels[source]))
-        assert limiter.take(source, now_ms=now, most=most) == may
+        assert limiter.take(source, now_ms=now, max_count=most) == may
         levels[source] -= may
 
 
@@ -59,34 +59,34 @@ def test_who_waits_as_long_as_told_is_served_and_not_a_millisecond_before(limit,
     limiter, now = RateLimiter(limit, max_sources=room), 0
     for passed, source, most in steps:
         now += passed
-        limiter.take(source, now_ms=now, most=most)
+        limiter.take(source, now_ms=now, max_count=most)
     for source in "abcdef":
         wait = limiter.wait_ms(source, now_ms=now, count=count)
         wanted = min(count, limit.burst)
         if wait:
-            assert copy.deepcopy(limiter).take(source, now_ms=now + wait - 1, most=count) < wanted
+            assert copy.deepcopy(limiter).take(source, now_ms=now + wait - 1, max_count=count) < wanted
         if source in limiter._full_at or not wait:
-            assert copy.deepcopy(limiter).take(source, now_ms=now + wait, most=count) == wanted
+            assert copy.deepcopy(limiter).take(source, now_ms=now + wait, max_count=count) == wanted
 
 
 @given(RATES, st.integers(1, 50), st.integers(0, 10_000), st.integers(0, 60))
 def test_a_steady_rate_at_the_limit_is_never_refused(limit, count, start, spent):
     limiter, count, now = RateLimiter(limit), min(count, limit.burst), start
-    limiter.take("a", now_ms=now, most=spent)
+    limiter.take("a", now_ms=now, max_count=spent)
     now += limiter.wait_ms("a", now_ms=now, count=count)
     for _ in range(50):
-        assert limiter.take("a", now_ms=now, most=count) == count
+        assert limiter.take("a", now_ms=now, max_count=count) == count
         now += -(-count * 1000 // limit.per_second)
 
 
 @given(RATES, st.lists(st.tuples(st.integers(-(10**9), 3000), st.integers(1, 60)), max_size=40))
 def test_a_clock_that_stands_still_or_goes_back_gives_nothing_and_costs_nothing_but_that_time(limit, steps):
     limiter, now, forward, sent = RateLimiter(limit), 0, 0, 0
-    limiter.take("a", now_ms=now, most=0)
+    limiter.take("a", now_ms=now, max_count=0)
     for passed, most in steps:
         now += passed
         forward += max(0, passed)
-        sent += limiter.take("a", now_ms=now, most=most)
+        sent += limiter.take("a", now_ms=now, max_count=most)
         assert 1000 * sent <= 1000 * limit.burst + limit.per_second * forward
     wait = limiter.wait_ms("a", now_ms=now)
     assert wait * limit.per_second < 1000 + limit.per_second, "whatever the clock did, one place comes in its time"
@@ -95,12 +95,12 @@ def test_a_clock_that_stands_still_or_goes_back_gives_nothing_and_costs_nothing_
 
 def test_who_is_forgotten_had_a_full_bucket_and_newcomers_wait_while_nobody_has() -> None:
     limiter = RateLimiter(RateLimit(per_second=1, burst=4), max_sources=2)
-    assert limiter.take("a", now_ms=0, most=9) == 4
+    assert limiter.take("a", now_ms=0, max_count=9) == 4
     assert limiter.take("b", now_ms=0) == 1
     assert (limiter.take("c", now_ms=999), limiter.wait_ms("c", now_ms=999)) == (0, 1)
-    assert limiter.take("b", now_ms=999, most=9) == 3, "who is known goes on"
+    assert limiter.take("b", now_ms=999, max_count=9) == 3, "who is known goes on"
     assert limiter.wait_ms("c", now_ms=999) <= 3001
-    assert (limiter.take("c", now_ms=3999), limiter.take("c", now_ms=4000, most=9)) == (0, 4)
+    assert (limiter.take("c", now_ms=3999), limiter.take("c", now_ms=4000, max_count=9)) == (0, 4)
     assert limiter.take("b", now_ms=4000) == 1
     assert len(limiter) == 2
     assert limiter.take("a", now_ms=4000) == 0, "a, who was forgotten, is a newcomer"

@@ -17,7 +17,7 @@ from agentworld_core.errors import (
     WrongWorld,
 )
 from agentworld_core.ordering.lease import (
-    LONGEST_MS,
+    MAX_TRANSFER_VALIDITY_MS,
     LeaseKeeper,
     LeaseWrite,
     Writer,
@@ -52,7 +52,7 @@ class TestWish:
             (dataclasses.replace(wish(), signatures=()), Unauthorized, "signatures"),
             (dataclasses.replace(wish(), term=4), InvalidSignature, "signatures[0].signature"),
             (wish(expires_at_ms=NOW), InvalidField, "expires_at_ms"),
-            (wish(expires_at_ms=NOW + LONGEST_MS + 1), InvalidField, "expires_at_ms"),
+            (wish(expires_at_ms=NOW + MAX_TRANSFER_VALIDITY_MS + 1), InvalidField, "expires_at_ms"),
             (wish(target_id="z"), NotFound, "target_id"),
         ],
     )
@@ -85,7 +85,7 @@ class TestKeeper:
         assert not a.is_held(105), "it is over with the decision"
         stored = store.write(decision)
         assert stored is not None
-        a.written(105, stored)
+        a.note_written(105, stored)
         assert a.view(106) == (2, "b")
         assert isinstance(turn(c, store, 106), int)
         b.observe(106, store.record)
@@ -104,7 +104,7 @@ class TestKeeper:
         assert isinstance(decision, LeaseWrite)
         stored = store.write(decision)
         assert stored is not None
-        a.written(105, stored)
+        a.note_written(105, stored)
         assert isinstance(turn(c, store, 110), int)
         assert isinstance(turn(a, store, 154), int)
         assert turn(a, store, 155) == "acquire"
@@ -157,7 +157,7 @@ class TestKeeper:
                 started, now = now, now + rng.randint(0, 5)
                 stored = store.write(decision)
                 if stored is not None and rng.random() < 0.9:
-                    keeper.written(started, stored)
+                    keeper.note_written(started, stored)
             holders = [name for name, one in keepers.items() if one.is_held(now)]
             assert len(holders) <= 1, f"seed {seed}"
             for name in holders:

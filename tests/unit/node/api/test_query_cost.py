@@ -149,10 +149,10 @@ def test_taking_a_place_does_not_visit_the_other_clients() -> None:
     places = Places("streams are open")
 
     def take_one() -> None:
-        with places.take("another", most=10_000):
+        with places.take("another", max_count=10_000):
             pass
 
     with ExitStack() as others:
         for number in range(1000):
-            others.enter_context(places.take(f"client-{number}", most=10_000))
+            others.enter_context(places.take(f"client-{number}", max_count=10_000))
         assert count_lines(take_one) < 100

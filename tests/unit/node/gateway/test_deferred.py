@@ -15,7 +15,7 @@ from agentworld_core.ledger.omissions import Omission, SetAside
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_core.ordering import deferred as deferred_module
 from agentworld_core.ordering.deferred import BUSY_ACTIONS, STALL_MS, DeferredActions, GossipedAction
-from agentworld_core.ordering.mempool import MempoolLimits, NonceContested, Waiting
+from agentworld_core.ordering.mempool import MempoolLimits, NonceContested, PendingAction
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.gateway import Accepted
 from tests.unit.core.world.agents import action, register
@@ -213,5 +213,5 @@ async def test_a_forged_action_does_not_shut_out_the_genuine_one(follower: Follo
     await follower.hear(forgery, peer_id="peer-liar")
     await follower.hear(move("a0"))
     entry = await follower.gateway.receipt(move("a0").action_id)
-    assert isinstance(entry, Waiting)
+    assert isinstance(entry, PendingAction)
     assert follower.pooled == [move("a0")]

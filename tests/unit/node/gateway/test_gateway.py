@@ -22,7 +22,7 @@ from agentworld_core.errors import (
 )
 from agentworld_core.ids import topic
 from agentworld_core.messages import ActionEnvelope, Actions, Receipt
-from agentworld_core.ordering.mempool import Waiting
+from agentworld_core.ordering.mempool import PendingAction
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
 from agentworld_node import action_verifier
@@ -223,7 +223,7 @@ class TestSubmission:
             actions = [register("ada")]
             actions += [action("ada", "object.create", {"object_id": f"o{n}", "data": blob}, n) for n in range(1, 60)]
             results = await role.submit(actions)
-            assert all(isinstance(result, Accepted) and isinstance(result.receipt, Waiting) for result in results)
+            assert all(isinstance(result, Accepted) and isinstance(result.receipt, PendingAction) for result in results)
             await eventually(lambda: len(sizes) >= 4)
             assert max(sizes) <= gateway_module.GOSSIP_BYTES
 
@@ -307,7 +307,7 @@ class TestSubmission:
             assert checked == []
             (fresh,) = await role.submit([register("eve")])
             assert isinstance(fresh, Accepted)
-            assert (type(fresh.receipt), fresh.duplicate) == (Waiting, False)
+            assert (type(fresh.receipt), fresh.duplicate) == (PendingAction, False)
             assert len(checked) == 1
 
     async def test_the_cache_of_verified_actions_is_bounded(
@@ -384,11 +384,11 @@ class TestSubmission:
 
             monkeypatch.setattr(it.ledger, "committed", counted)
             results = await role.submit([action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in range(1, 101)])
-            assert all(isinstance(result, Accepted) and isinstance(result.receipt, Waiting) for result in results)
+            assert all(isinstance(result, Accepted) and isinstance(result.receipt, PendingAction) for result in results)
             assert asked == []
             results = await role.submit([*done, register("eve")])
             kinds = [isinstance(result, Accepted) and type(result.receipt) for result in results]
-            assert kinds == [Receipt, Receipt, Waiting]
+            assert kinds == [Receipt, Receipt, PendingAction]
             assert asked == [[one.action_id for one in (*done, register("eve"))]]
             assert committed([register("ada").action_id, "a" * 64]) == {register("ada").action_id}
 
@@ -474,7 +474,7 @@ class TestAcceptance:
             now[0] = 5000
             (result,) = await role.submit([register("ada")])
             assert isinstance(result, Accepted)
-            assert isinstance(result.receipt, Waiting)
+            assert isinstance(result.receipt, PendingAction)
             assert (result.receipt.accepted_at_ms, result.duplicate) == (1234, True)
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from agentworld_core.errors import AgentWorldError, Busy, Expired, InvalidSignature, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Receipt
-from agentworld_core.ordering.mempool import MempoolLimits, Waiting
+from agentworld_core.ordering.mempool import MempoolLimits, PendingAction
 from agentworld_core.signing import verify_bytes
 from agentworld_core.world import actions as actions_module
 from agentworld_core.world.actions import envelope_id
@@ -143,7 +143,7 @@ class TestWorkers:
             for (one, expected), result in zip(made, results, strict=True):
                 if expected is None:
                     assert isinstance(result, Accepted)
-                    assert isinstance(result.receipt, Waiting)
+                    assert isinstance(result.receipt, PendingAction)
                     assert (result.receipt.action, result.receipt.accepted_at_ms) == (one, 1234)
                 else:
                     assert isinstance(result, expected)

@@ -13,7 +13,7 @@ import requests
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agentworld_core.ordering.lease import LeaseWrite, record_of
+from agentworld_core.ordering.lease import LeaseWrite, parse_lease_record
 from agentworld_node.lease import kubernetes
 from agentworld_node.lease.kubernetes import KubernetesLeases, LeaseWatch, lease_body
 from tests.unit.node.running import eventually
@@ -40,16 +40,16 @@ def lease(**spec: Any) -> dict[str, Any]:
     ],
 )
 def test_a_lease_is_read(spec: dict[str, Any], holder: str | None, term: int, duration_ms: int) -> None:
-    record = record_of(lease(**spec))
+    record = parse_lease_record(lease(**spec))
     assert (record.holder, record.term, record.duration_ms, record.version) == (holder, term, duration_ms, "7")
-    assert record_of({**lease(), "spec": None}).term == 0
+    assert parse_lease_record({**lease(), "spec": None}).term == 0
 
 
 @pytest.mark.parametrize("duration_ms", [1, 999, 1000, 1001, 15_000])
 def test_what_is_written_reads_back_and_is_never_shorter(duration_ms: int) -> None:
     wanted = LeaseWrite(holder="v0", term=3, duration_ms=duration_ms, expected_version="9")
     body = lease_body(lease(strategy="kept"), wanted, now=NOW)
-    record = record_of(body)
+    record = parse_lease_record(body)
     assert (record.holder, record.term, record.version) == ("v0", 3, "9")
     assert record.duration_ms >= duration_ms
     assert body["spec"]["strategy"] == "kept"
