@@ -44,16 +44,17 @@ from agentworld_core.world.modules.module_table import last_beat, open_table
 from agentworld_core.world.modules.sandbox import Sandbox
 
 PROPOSAL_BYTES = 960 * 1024
-"""The largest proposal. It must fit one gossip message with its envelope."""
+"""The size limit of a proposal, which must fit in one gossip message together with its envelope."""
 _BLOCK_BYTES = 8 * 1024
 """The usual size of a proposal without its actions. The exact size is checked after the trial."""
 
+# Values of ``_Trial.done`` before the first action: the kernel has not started, or it is executing the beat.
 _NOT_STARTED, _BEFORE_ACTIONS = -2, -1
 
 
 @dataclass(frozen=True, kw_only=True)
 class Failure:
-    """An action, or the beat if ``action`` is None, that the proposer could not execute.
+    """An action that the proposer could not execute while building a block, or the beat if ``action`` is None.
 
     ``module_id`` names the module that was called last, and is empty if none was called.
     """
@@ -85,10 +86,10 @@ class Assembly:
 
 
 def time_before_beat(chain: ChainState, time_ms: int) -> int:
-    """Return the latest block time up to ``time_ms`` that does not trigger the next beat.
+    """Return the latest block time up to ``time_ms`` that does not trigger the next beat (periodic timer event).
 
-    Return ``time_ms`` if the beat cannot be postponed. Block times never go back, so this happens when the world's time
-    is already past the beat: the first beat after a module has subscribed to beats.
+    Return ``time_ms`` if the beat cannot be postponed. Block times never decrease, so this happens when the world's
+    time is already past the beat, as for the first beat after a module has subscribed to beats.
     """
     beat = last_beat(chain.tree)
     if beat is None or beat.due_ms <= chain.time_ms:
@@ -105,10 +106,10 @@ def assemble_block(
     directory: Directory | None = None,
     clock: Clock | None = None,
 ) -> Assembly:
-    """Return the next block, with as many of the first ``actions`` as it can hold.
+    """Build and sign the next block with the longest prefix of ``actions`` that fits its size, fuel and time limits.
 
-    Without a ``clock`` there are no time limits. Raise the error of ``make_block`` if no choice of actions or block
-    time avoids it, for example if the block cannot carry the directory.
+    Without a ``clock`` there are no time limits. Raises the error of ``make_block`` if no choice of actions or block
+    time avoids it, for example if the block cannot carry the new membership ``directory``.
     """
     failures: list[Failure] = []
     overflowed = beat_only = False
@@ -149,19 +150,20 @@ def assemble_block(
                 beat_only=beat_only,
                 actions_ms=trial.actions_ms(),
             )
-        # The remaining work has just been done in time, so no timeout may interrupt it or blame an action. It is still
-        # cut between two actions after the deadline, because the machine may have become slower since.
+        # The remaining actions have just been executed in time, so no timeout may interrupt the retry or blame an
+        # action. The batch is still cut between two actions after the deadline, because the machine may have slowed
+        # down since.
         actions, beat_only, is_timed = actions[:count], trial.has_beat and count == 0, False
 
 
 def count_fitting(actions: Sequence[ActionEnvelope]) -> int:
-    """Return how many actions fit a proposal by their size, so that no trial is wasted on finding that out."""
+    """Return how many leading actions fit in a proposal by size (at least 1), so that no trial is wasted on that."""
     sizes = list(accumulate(map(len, map(encode, actions))))
     return max(1, bisect_right(sizes, PROPOSAL_BYTES - _BLOCK_BYTES))
 
 
 class _Cut(Exception):
-    """Abort a trial, because the block can hold only its first ``count`` actions."""
+    """Raised to abort a trial execution, because the block can hold only its first ``count`` actions."""
 
     def __init__(self, count: int, *, overflowed: bool = False):
         self.count = count
@@ -169,7 +171,10 @@ class _Cut(Exception):
 
 
 class _Trial:
-    """The StepMonitor of one trial. It tracks how far the kernel has come, and applies the time limits."""
+    """Monitors one trial execution of a block: tracks the kernel's progress, and enforces the time and fuel limits.
+
+    It implements the kernel's StepMonitor protocol. ``done`` is the number of executed actions.
+    """
 
     def __init__(
         self,
@@ -190,12 +195,13 @@ class _Trial:
         self._clock = clock if is_timed else None  # for the timeouts of the beat and of single actions
         self._sandbox: TimedSandbox | None = None
         self._started_ms = self._actions_started_ms = 0
+        # The number of actions that were executed within ``TARGET_MS``. An overrunning batch is cut to this size.
         self._done_at_target = 1
         self._began_exhausted = False
 
     @property
     def last_module_id(self) -> str:
-        """The module that the current beat or action called last; empty if it called none."""
+        """The id of the module that the current beat or action called last, or an empty string if it called none."""
         table = open_table(self._chain.tree)
         if table is None or self._sandbox is None:
             return ""
@@ -203,11 +209,11 @@ class _Trial:
         return next((module.module_id for module in table.modules if module.wasm_hash == artifact), "")
 
     def actions_ms(self) -> int:
-        """Return the time since the first action started."""
+        """Return the milliseconds since the first action of the trial started."""
         return self._now_ms() - self._actions_started_ms
 
     def count_before(self, error: Exception) -> int:
-        """Return how many actions to keep when the trial has failed after its first action."""
+        """Return how many actions to retry with, after the trial has failed somewhere past its first action."""
         if isinstance(error, DeadlineExceeded):
             return self._done_at_target
         if self.done < len(self._actions):
@@ -227,8 +233,8 @@ class _Trial:
         if done == 0:
             self._begin_actions(exhausted=exhausted)
             return
-        # Modules that have reached a limit of the step refuse correct actions, which would succeed in the next block.
-        # An action that reaches the limit in a block of its own would do so in any block, so it stays.
+        # Once the modules have reached a limit of the step, they refuse correct actions that would succeed in the next
+        # block. An action that reaches the limit in a block of its own would do so in any block, so it stays.
         if exhausted and not self._began_exhausted:
             if done > 1 or self.has_beat:
                 raise _Cut(done - 1, overflowed=done > 1)
@@ -251,9 +257,10 @@ class _Trial:
         is_late = self._clock is not None and self._actions_started_ms - self._started_ms > DEADLINE_MS
         if self.has_beat and (exhausted or is_late):
             raise _Cut(0)
-        # Rules that reach the limit before the first action of every block leave no better block to wait for.
+        # If the rules reach the limit before the first action of every block, waiting for a later block would not help.
         self._began_exhausted = exhausted
-        # Governance replaces faulty rules, so it has no time limit. Compiling an uploaded module takes seconds, too.
+        # Governance actions have no time limit, because they must be able to replace faulty rules. Compiling an
+        # uploaded module also takes seconds.
         self._set_deadline(None if self._is_governance(self._actions[0]) else TIMEOUT_MS, min_cpu_ms=MIN_CPU_MS)
         if self._sandbox is not None:
             self._sandbox.last_artifact = ""

@@ -1,20 +1,17 @@
-"""Files for auditors: the archive of a world, and proofs of equivocation.
+"""File formats for offline audits: the archive of a world, and the evidence file for an equivocation.
 
-An archive is a reproducible POSIX tar file: regular files only, fixed owner, mode and time, and names that follow from
-the content. A reader therefore expects one name at each position, refuses any other, and never writes to a path that it
-has read from the file.
+An archive is a reproducible POSIX tar file. It has only regular files with a fixed owner, mode and time, and their
+names follow from the content. A reader therefore expects one specific name at each position, rejects any other, and
+never writes to a path that it has read from the file. The entries are, in order:
 
-======================================  ============================================================================
-``archive.cbor``                        what the archive holds (``ArchiveHeader``)
-``genesis.cbor``                        the genesis document
-``blocks/<height>/block.cbor``          block, batch and certificate (``BlockBundle``), from height 1 on; for each,
-``blocks/<height>/journal.cbor``        the list of its journal segments (``Journal``),
-``blocks/<height>/segment-<n>.cbor``    the segments (``EventSegment``), in order,
-``blocks/<height>/receipts.cbor``       and its receipts (``ReceiptList``)
-``directories/<epoch>.cbor``            every directory up to the last one scheduled
-``snapshot/manifest.cbor``              the newest snapshot at or below the height (``SnapshotManifest``), if any,
-``snapshot/chunk-<n>.cbor``             and its chunks (``StateChunk``), in order
-======================================  ============================================================================
+- ``archive.cbor``: a summary of the contents (``ArchiveHeader``).
+- ``genesis.cbor``: the genesis document.
+- ``blocks/<height>/``, for each height from 1 on: ``block.cbor`` with the block, batch and certificate
+  (``BlockBundle``), ``journal.cbor`` with the list of its journal segments (``Journal``), ``segment-<n>.cbor`` for each
+  segment (``EventSegment``), and ``receipts.cbor`` (``ReceiptList``).
+- ``directories/<epoch>.cbor``: every membership directory up to the last scheduled one.
+- ``snapshot/manifest.cbor``: the newest snapshot at or below the archive's height (``SnapshotManifest``), if any.
+- ``snapshot/chunk-<n>.cbor``: the chunks of that snapshot (``StateChunk``).
 """
 
 from __future__ import annotations
@@ -36,6 +33,7 @@ from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import Directory, Equivocation, Genesis
 
 FORMAT = 1
+# A tar file consists of 512-byte blocks, and ends with two blocks of zeros.
 BLOCK_BYTES = 512
 END = bytes(2 * BLOCK_BYTES)
 MAX_ENTRY_BYTES = 256 * 1024 * 1024
@@ -46,19 +44,22 @@ MANIFEST_NAME = "snapshot/manifest.cbor"
 
 @message(100, "archive")
 class ArchiveHeader:
-    """What an archive holds; ``snapshot_height`` is 0 when there is no snapshot at or below ``height``."""
+    """The first entry of an archive, which identifies the world and the last block that the archive contains."""
 
     format: U64  #: 1
     world_id: Id
     genesis_hash: Hash
-    height: U64  #: last height inside
+    height: U64  #: the height of the last block in the archive
     block_hash: Hash
     state_root: Hash  #: after the last block
-    snapshot_height: U64  #: 0: no snapshot
+    snapshot_height: U64  #: the height of the included snapshot; 0: there is none at or below `height`
 
 
 def check_format(data: bytes) -> None:
-    """Raises NewerFormat for an archive header with a later format number, even if its other fields are unknown."""
+    """Raise NewerFormat if an encoded archive header has a newer format number than this release supports.
+
+    This works even if the other fields of the header are unknown. Malformed data is ignored here.
+    """
     try:
         fields = decode_value(data)
     except AgentWorldError:
@@ -70,36 +71,43 @@ def check_format(data: bytes) -> None:
 
 
 def block_name(height: int, part: str = "block") -> str:
-    """Returns the name of a part of a height: block, journal, segment-0000 and so on, receipts."""
+    """Return the path in an archive of one file of a block.
+
+    ``part`` is ``block``, ``journal``, ``receipts``, or a segment such as ``segment-0000``.
+    """
     return f"blocks/{height:012d}/{part}.cbor"
 
 
 def segment_name(height: int, number: int) -> str:
-    """Returns the name of a journal segment of a height."""
+    """Return the path in an archive of a block's journal segment."""
     return block_name(height, f"segment-{number:04d}")
 
 
 def directory_name(epoch: int) -> str:
-    """Returns the name of a directory epoch."""
+    """Return the path in an archive of the membership directory of an epoch."""
     return f"directories/{epoch:06d}.cbor"
 
 
 def chunk_name(number: int) -> str:
-    """Returns the name of a chunk of the snapshot."""
+    """Return the path in an archive of a snapshot chunk."""
     return f"snapshot/chunk-{number:06d}.cbor"
 
 
 def entry_header(name: str, size: int) -> bytes:
-    """Returns the tar header of a regular file. It depends only on name and size."""
+    """Build the 512-byte tar header of a regular file. It depends only on the name and the size.
+
+    Raises MalformedEncoding if the name is too long or the size is out of range.
+    """
     if not 0 <= size <= MAX_ENTRY_BYTES:
         raise MalformedEncoding(f"an entry has at most {MAX_ENTRY_BYTES} bytes", field=name, value=size)
     fields = (
         name.encode("ascii").ljust(100, b"\0"),
         b"0000644\0" + b"0000000\0" * 2,  # mode, owner, group
         b"%011o\0" % size,
-        b"00000000000\0",  # time
+        b"00000000000\0",  # modification time
     )
     before = b"".join(fields)
+    # The fields after the checksum: type, link name, magic and version, owner and group names, device numbers, prefix.
     after = b"0" + bytes(100) + b"ustar\x0000" + bytes(64) + b"0000000\0" * 2 + bytes(155 + 12)
     checksum = b"%06o\0 " % sum(before + b" " * 8 + after)
     header = before + checksum + after
@@ -109,7 +117,10 @@ def entry_header(name: str, size: int) -> bytes:
 
 
 def parse_entry_header(data: bytes) -> tuple[str, int]:
-    """Returns name and size of an entry; raises MalformedEncoding unless its header equals that of ``entry_header``."""
+    """Return the file name and size from the tar header of an archive entry.
+
+    Raises MalformedEncoding unless the header is exactly the one that ``entry_header`` would build.
+    """
     try:
         name = data[:100].rstrip(b"\0").decode("ascii")
         size = int(data[124:135], 8)
@@ -121,30 +132,33 @@ def parse_entry_header(data: bytes) -> tuple[str, int]:
 
 
 def padding(size: int) -> int:
-    """Returns how many zero bytes follow an entry of this size."""
+    """Return how many zero bytes pad a tar entry of this size to a multiple of 512 bytes."""
     return -size % BLOCK_BYTES
 
 
-# Evidence file: a proof of equivocation that can be checked without a node.
+# Evidence file: a self-contained proof of equivocation that can be verified without a node.
 
 MAX_EPOCHS = 4096
 
 
 @message(71, "evidence_file")
 class EvidenceFile:
-    """A genesis, every directory epoch after its own up to the one that the votes name, and the two votes."""
+    """A self-contained proof of equivocation: two conflicting messages, with the genesis and the membership directories
+    that are needed to verify them.
+    """
 
     genesis: Genesis
-    #: epochs after the first, up to that of the votes
+    #: the epochs after the first, up to the epoch of the conflicting messages
     directories: Annotated[tuple[Directory, ...], items_up_to(MAX_EPOCHS)]
     evidence: Equivocation
 
 
 def check_evidence_file(file: EvidenceFile, *, trusted_genesis: str | None = None) -> Directory:
-    """Returns the directory of the votes; raises a typed error unless the file proves the equivocation.
+    """Verify that an evidence file proves an equivocation, and return the membership directory of its epoch.
 
-    The genesis must have the trusted hash if one is given. Each directory must be a valid successor of the previous
-    one. Both votes must verify under the epoch that they name, and contradict each other.
+    The genesis must have the hash ``trusted_genesis`` if that is given. Each directory must be a valid successor of the
+    previous one. Both messages must verify under the last directory, and conflict with each other. Raises an
+    AgentWorldError otherwise.
     """
     found = genesis_hash(file.genesis)
     if trusted_genesis is not None and trusted_genesis != found:

@@ -1,4 +1,9 @@
-"""Chain state at a height, directory changes, and the journal of a block."""
+"""The state of a chain at its newest block (the *head*), and the schedule of its membership directories.
+
+A block can carry a new membership directory, which becomes active ``activation_delay`` blocks later. Only one such
+change may be pending at a time. The exception is a *rekey*: a directory without an activation delay, which already
+applies to the block that carries it. Governance uses a rekey to replace validators whose keys are lost.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ from agentworld_core.world.tree import Tree
 
 @dataclass(frozen=True, slots=True)
 class ScheduledDirectory:
-    """A directory epoch, its hash as named in blocks, and the first height at which it is in force."""
+    """A membership directory with its hash and the first height at which it is active."""
 
     directory: Directory
     directory_hash: str
@@ -42,10 +47,10 @@ class ScheduledDirectory:
 
 @dataclass(frozen=True, kw_only=True)
 class ChainLinks:
-    """The head of a chain without its state: enough to check the links, signatures and certificate of the next block.
+    """The head of a chain without the world state: enough to check the next block's links, signatures and certificate.
 
-    ``round`` is the round in which the head was made. The directories are in order, oldest first. The last one may not
-    be in force yet.
+    ``round`` is the round in which the head block was built. ``directories`` are the membership directories, oldest
+    first. The last one may not be active yet.
     """
 
     world_id: str
@@ -70,32 +75,44 @@ class ChainLinks:
 
     @property
     def pending(self) -> ScheduledDirectory | None:
-        """The directory that is scheduled and not in force at the next height, if any."""
+        """The membership directory that is scheduled but not yet active at the next height, or None."""
         last = self.directories[-1]
         return last if last.effective_height > self.next_height else None
 
     @property
     def renewal(self) -> ScheduledDirectory | None:
-        """The directory that governs the next height and that this very block has to carry, if any (``renewed``)."""
+        """The rekey directory that the next block must carry, or None.
+
+        A rekey is a membership directory without an activation delay. It replaces lost validator keys, and is active
+        from the block that carries it (see ``with_rekey``).
+        """
         last = self.directories[-1]
         return last if last.directory.activation_delay == 0 and last.effective_height == self.next_height else None
 
     @property
     def carried(self) -> tuple[ScheduledDirectory, ...]:
-        """The directories that genesis and blocks have brought: all but a ``renewal``, which nobody may have stored."""
+        """The membership directories that the genesis and the committed blocks contain.
+
+        This excludes a rekey (``renewal``) that still waits for its block, and that may not be stored on any node yet.
+        """
         return self.directories if self.renewal is None else self.directories[:-1]
 
     def directories_after(self, scheduled: ScheduledDirectory | None) -> tuple[ScheduledDirectory, ...]:
-        """Returns the directories after the next block, which schedules this one or none."""
+        """Return the schedule of membership directories after the next block, which adds ``scheduled`` unless it is
+        None.
+        """
         return self.directories if scheduled is None else (*self.carried, scheduled)
 
     @cached_property
     def horizon(self) -> int:
-        """The highest height whose directory no later block can change."""
+        """The greatest height whose membership directory is already certain, because no later block can change it."""
         return max(self.next_height, self.directories[-1].effective_height)
 
     def scheduled_at(self, height: int) -> ScheduledDirectory:
-        """Returns the directory that governs a height, with its hash; raises NotFound above the horizon and below 1."""
+        """Return the membership directory that is active at a height, together with its hash and first height.
+
+        Raises NotFound if the height is below 1, or so far ahead that its directory may still change (see ``horizon``).
+        """
         if not 1 <= height <= self.horizon:
             says = f"the directory is known for heights 1 to {self.horizon}"
             raise NotFound(says, field="height", value=height)
@@ -105,16 +122,19 @@ class ChainLinks:
         raise NotFound("no directory governs this height", field="height", value=height)
 
     def directory_at(self, height: int) -> Directory:
-        """Returns the directory that governs a height; raises NotFound above the horizon and below 1."""
+        """Return the membership directory that is active at a height.
+
+        Raises NotFound if the height is below 1, or so far ahead that its directory may still change (see ``horizon``).
+        """
         return self.scheduled_at(height).directory
 
 
 @dataclass(frozen=True, kw_only=True)
 class ChainState(ChainLinks):
-    """The head of a chain with its state, whose root is ``state_root``: enough to execute the next block as well.
+    """The head of a chain together with the world state (``tree``): enough to execute the next block.
 
-    ``snapshot_tree`` is the state of the last snapshot, whose chunks the next one shares. ``sandbox`` runs the modules
-    of the world on this machine. It is not part of the chain and does not count in comparisons.
+    ``snapshot_tree`` is the state at the last snapshot, whose chunks the next snapshot reuses. ``sandbox`` runs the
+    world's modules on this machine. It is not part of the chain, and is ignored in comparisons.
     """
 
     tree: Tree
@@ -123,13 +143,16 @@ class ChainState(ChainLinks):
 
     @cached_property
     def is_upgrade_due(self) -> bool:
-        """True if the next block raises the protocol version to that of its directory."""
+        """Whether the next block will raise the world's protocol version to the one in its membership directory."""
         version = self.directory_at(self.next_height).rules
         return version > 0 and version > read_rules(self.tree)
 
 
 def with_state(links: ChainLinks, tree: Tree, *, since: Tree, sandbox: Sandbox | None = None) -> ChainState:
-    """Returns the head of a chain together with its state; ``since`` is the state of the last snapshot before it."""
+    """Combine the head of a chain with its world state ``tree`` into a ChainState.
+
+    ``since`` is the state at the last snapshot before the head.
+    """
     at_snapshot = links.height % links.parameters.snapshot_interval == 0
     return ChainState(
         **{item.name: getattr(links, item.name) for item in fields(ChainLinks)},
@@ -140,12 +163,15 @@ def with_state(links: ChainLinks, tree: Tree, *, since: Tree, sandbox: Sandbox |
 
 
 def without_state(links: ChainLinks) -> ChainState:
-    """Returns the head of a chain for a node that executes nothing; its state is empty, whatever its root says."""
+    """Return a ChainState with an empty world state, for a node that stores blocks but does not execute them.
+
+    Its ``tree`` does not match its ``state_root``.
+    """
     return with_state(links, Tree.empty(), since=Tree.empty())
 
 
 def governance_of(directory: Directory) -> Governance:
-    """Returns the keys and the threshold that change modules and rules while a directory is in force."""
+    """Extract from a membership directory the keys and the signature threshold that may change modules and rules."""
     keys = tuple([key.key_id for key in usable_governance(directory)])
     return Governance(keys, directory.governance_threshold, key_names(directory))
 
@@ -154,11 +180,11 @@ _Chain = TypeVar("_Chain", bound=ChainLinks)
 
 
 def renewed(chain: _Chain, carried: Directory | None) -> _Chain:
-    """Returns the chain with the directory that governs its next height, where the next block itself carries it.
+    """Return the chain with ``carried`` active at the next height if it is a rekey, and otherwise unchanged.
 
-    So governance brings in other validators when the keys of the old ones are lost: nobody is left who could vote for a
-    block that announces them. Such a directory has no activation delay. Any other ``carried`` changes nothing here.
-    Raises the errors of ``check_next_directory``.
+    ``carried`` is the membership directory in the next block, if any. A rekey is a directory without an activation
+    delay. It lets governance replace validators whose keys are lost, when no quorum is left to vote for a block that
+    announces the change. Raises the errors of ``check_next_directory``.
     """
     if carried is None or carried.activation_delay > 0 or chain.renewal is not None:
         return chain
@@ -168,10 +194,11 @@ def renewed(chain: _Chain, carried: Directory | None) -> _Chain:
 
 
 def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time_ms: int) -> ScheduledDirectory | None:
-    """Returns the schedule of the directory that the next block carries, None when it carries none.
+    """Validate the membership directory that the next block carries, and return it with its activation height.
 
-    Raises DirectoryPending while another change is scheduled, InvalidField when the directory has expired at the
-    block's time, StateMismatch when the block must carry another, and the errors of ``check_next_directory``.
+    Return None if ``proposed`` is None. Raises DirectoryPending while another change is scheduled, InvalidField if the
+    directory has expired at the block's time, NewerFormat if it needs an unknown protocol version, StateMismatch if the
+    block must carry a different directory (a rekey), and the errors of ``check_next_directory``.
     """
     renewal = chain.renewal
     if renewal is not None and (proposed is None or directory_hash(proposed) != renewal.directory_hash):
@@ -182,8 +209,8 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
     if renewal is not None:
         check_next_directory(chain.directories[-2].directory, proposed)
         return ScheduledDirectory(proposed, renewal.directory_hash, chain.next_height)
-    # One change at a time. Then each height has exactly one directory, which all members know before its first height,
-    # and a change needs no joint quorum as in Raft.
+    # Only one change may be pending. Each height then has exactly one directory, which all members know in advance, so
+    # a change needs no joint consensus as in Raft.
     if chain.pending is not None:
         epoch, height = chain.pending.directory.epoch, chain.pending.effective_height
         raise DirectoryPending(f"epoch {epoch} comes into force at height {height}", field="directory", value=epoch)
@@ -198,7 +225,7 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
 
 
 def change_of(scheduled: ScheduledDirectory) -> DirectoryChange:
-    """Returns the statement by which a block announces a scheduled directory."""
+    """Return the block header field that announces a scheduled membership directory: epoch, hash and first height."""
     return DirectoryChange(
         epoch=scheduled.directory.epoch,
         directory_hash=scheduled.directory_hash,
@@ -207,10 +234,10 @@ def change_of(scheduled: ScheduledDirectory) -> DirectoryChange:
 
 
 def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tuple[ScheduledDirectory, ...]:
-    """Returns the directory schedule that a state records, given the directories from epoch 1 on, in order.
+    """Rebuild the schedule of membership directories from a world state, which records each epoch's hash and height.
 
-    The state has the hash and the first height of each epoch. Directories of later epochs are left out. Raises
-    StateMismatch when a directory has another hash or is missing, and the errors of ``check_next_directory``.
+    ``directories`` must be in order, starting at epoch 1. Epochs that the state does not know yet are left out. Raises
+    StateMismatch if a directory is missing or has the wrong hash, and the errors of ``check_next_directory``.
     """
     found: list[ScheduledDirectory] = []
     for directory in directories:
@@ -228,26 +255,30 @@ def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tupl
     return tuple(found)
 
 
-# Journal of a block: its events in segments, stored by content id.
+# The journal of a block: its events, split into segments that are stored by content id.
 
 # Decoding a whole segment is faster than decoding each event, so we do that up to this estimated size in memory.
 # A full block of moves stays below it.
 MAX_DECODED_SEGMENT_BYTES = 24 * 1024 * 1024
 MAX_SEGMENTS = 4096
-"""Largest number of segments that a block can name."""
+"""The most journal segments that one block can refer to."""
 SEGMENT_LIMIT = 256 * 1024 * 1024
 
 
 @message(44, "journal")
 class Journal:
-    """The segments of one block in order; its content id is the block's ``journal_ref``."""
+    """The ordered list of a block's event segments. Its content id is the block's ``journal_ref``."""
 
     segments: tuple[JournalSegmentRef, ...]  #: as in the block
 
 
 @dataclass(frozen=True, kw_only=True)
 class CutJournal:
-    """The events of a block for storage: segment refs, the id of their list, the id of all events, and the blobs."""
+    """The events of a block, split into segments and ready to be stored.
+
+    ``journal_ref`` is the content id of the segment list, and ``event_root`` is the hash over all events. ``blobs`` has
+    the encoded segments and their list, by content id.
+    """
 
     segments: tuple[JournalSegmentRef, ...]
     journal_ref: str
@@ -256,9 +287,9 @@ class CutJournal:
 
 
 def segment_events(events: Sequence[WorldEvent], per_segment: int) -> CutJournal:
-    """Returns the events of a block in segments of ``per_segment``, the last one shorter.
+    """Split the events of a block into encoded segments of ``per_segment`` events. The last one may be shorter.
 
-    The segments are longer if the block could not name so many of them.
+    The segments are made longer if there would otherwise be more than ``MAX_SEGMENTS``.
     """
     per_segment = max(per_segment, -(-len(events) // MAX_SEGMENTS))
     refs: list[JournalSegmentRef] = []
@@ -278,21 +309,21 @@ def segment_events(events: Sequence[WorldEvent], per_segment: int) -> CutJournal
 
 
 def event_root_of(events: Sequence[WorldEvent]) -> str:
-    """Returns the content id of the events of a block. It does not depend on their segments."""
+    """Return the hash over all events of a block. It does not depend on how they are split into segments."""
     return content_id(encode(EventSegment(events=tuple(events))))
 
 
 def receipts_blob(receipts: Sequence[Receipt]) -> tuple[str, bytes]:
-    """Returns the receipts root of a block, and the blob with this content id."""
+    """Encode the receipts of a block, and return their content id (the ``receipts_root``) and the encoded bytes."""
     data = encode(ReceiptList(receipts=tuple(receipts)))
     return content_id(data), data
 
 
 def read_events(segments: Sequence[JournalSegmentRef], fetch: Callable[[str], bytes]) -> tuple[WorldEvent, ...]:
-    """Returns the events of consecutive segments, of one block or more, each segment fetched by its content id.
+    """Fetch, verify and decode consecutive journal segments of one or more blocks, and return their events.
 
-    Raises HashMismatch for data with another id or size, StateMismatch when event ids differ from the refs or have a
-    gap, and MalformedEncoding for data that is no segment.
+    ``fetch`` returns a blob by content id. Raises HashMismatch if a segment has the wrong id or size, StateMismatch if
+    the event ids have a gap or differ from the references, and MalformedEncoding if the data is not a segment.
     """
     return tuple(iter_events(segments, fetch, save_memory=False))
 
@@ -300,9 +331,10 @@ def read_events(segments: Sequence[JournalSegmentRef], fetch: Callable[[str], by
 def iter_events(
     segments: Sequence[JournalSegmentRef], fetch: Callable[[str], bytes], *, save_memory: bool = True
 ) -> Iterator[WorldEvent]:
-    """Yield the events that ``read_events`` returns, and raise the same errors when the iteration reaches them.
+    """Yield the events of consecutive journal segments, fetching and verifying each segment when it is reached.
 
-    With ``save_memory``, a segment that would take much memory as a whole is decoded event by event.
+    This is the lazy form of ``read_events``, and raises the same errors. With ``save_memory``, a segment that would
+    take much memory as a whole is decoded event by event.
     """
     expected = segments[0].from_event_id if segments else 0
     for ref in segments:

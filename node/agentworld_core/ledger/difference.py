@@ -1,8 +1,8 @@
-"""First difference of two results of a block, and the action that makes it.
+"""Locate the first difference between two results of a block, and the action that caused it.
 
-A wrong state root does not show which action differs. The journal and the receipts of the block do: they are compared,
-in the order of the actions, with those of the execution here, or with those of another chain's block. Segments are
-named by their content, so only the first different one of each side must be read.
+A wrong state root does not show which action behaved differently, but the block's events and receipts do. They are
+compared in action order with those of a local execution, or with those of another chain's block. Journal segments are
+content-addressed, so only the first differing segment of each side has to be read.
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ BLOCK_AND_EXECUTION = ("the block says", "execution gives")
 
 @dataclass(frozen=True, kw_only=True)
 class Difference:
-    """The first event or receipt in which two results of a block differ, and the first different field.
+    """The first event or receipt in which two results of a block differ, down to the first differing field.
 
-    ``position`` is the position of the action in its batch. For an event without an action, such as the start of a
-    step, ``action_id`` is empty and ``position`` is -1. ``stated`` and ``executed`` are the values of the field in the
-    first and in the second result, "nothing" if it is missing.
+    ``what`` is "event" or "receipt", and ``number`` is the event id or the position of the receipt. ``position`` is the
+    index of the responsible action in its batch. For an event without an action, such as the start of a step,
+    ``action_id`` is empty and ``position`` is -1. ``stated`` and ``executed`` are the field's values in the first and
+    the second result, or "nothing" if the entry is missing there. ``sides`` labels the two results in the message.
     """
 
     what: str
@@ -38,7 +39,7 @@ class Difference:
     sides: tuple[str, str] = BLOCK_AND_EXECUTION
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form. Values other than numbers and text are converted to text."""
+        """Return the fields as a JSON object. Values other than integers and strings are converted to strings."""
         values = {item.name: getattr(self, item.name) for item in dataclasses.fields(self) if item.name != "sides"}
         return {name: value if isinstance(value, str | int) else str(value) for name, value in values.items()}
 
@@ -52,17 +53,18 @@ class Difference:
 
 
 def places_of(batch: ActionBatch) -> dict[str, int]:
-    """Returns the position of each action of a batch by its id."""
+    """Return a map from action id to the action's position in the batch."""
     return {action.action_id: position for position, action in enumerate(batch.actions)}
 
 
 def compare_events(
     one: Sequence[WorldEvent], other: Sequence[WorldEvent], *, places: Mapping[str, int]
 ) -> Difference | None:
-    """Returns the first event that differs, None when all are equal; ``places`` are the positions of the actions.
+    """Return the first difference between two sequences of events, or None if they are equal.
 
-    Both sequences begin with the same event id. If one side lacks an event, the two at its position belong to different
-    actions, and the earlier action is the one with a different result.
+    Both sequences must start at the same event id. ``positions`` maps action ids to their positions in the batch. If
+    one side is missing an event, the two events at that index may belong to different actions. The earlier action is
+    then the one that behaved differently.
     """
     for first, second in zip_longest(one, other):
         if first == second:
@@ -75,7 +77,7 @@ def compare_events(
 
 
 def compare_receipts(one: Sequence[Receipt], other: Sequence[Receipt]) -> Difference | None:
-    """Returns the first receipt that differs, None when all are equal."""
+    """Return the first difference between two sequences of receipts, or None if they are equal."""
     for position, (first, second) in enumerate(zip_longest(one, other)):
         if first != second:
             known = second if second is not None else first
@@ -84,9 +86,10 @@ def compare_receipts(one: Sequence[Receipt], other: Sequence[Receipt]) -> Differ
 
 
 def earliest(event: Difference | None, receipt: Difference | None, receipts: Sequence[Receipt]) -> Difference | None:
-    """Returns the difference that belongs to the earlier action; ``receipts`` are those of the second result.
+    """Given the first differing event and the first differing receipt, return the one that occurred earlier.
 
-    Events of the step itself come before the first action or after the last one.
+    Either may be None. ``receipts`` are the receipts of the second result. They show whether an event without an action
+    was emitted before the first action or after the last one.
     """
     if event is None or receipt is None:
         return event or receipt
@@ -95,7 +98,10 @@ def earliest(event: Difference | None, receipt: Difference | None, receipts: Seq
 
 
 def differing_segment(one: Sequence[JournalSegmentRef], other: Sequence[JournalSegmentRef]) -> int | None:
-    """Returns the index of the first segment in which two journals differ. It has the first event that differs."""
+    """Return the index of the first segment in which two journals differ, or None if they are equal.
+
+    That segment contains the first differing event.
+    """
     for index, (first, second) in enumerate(zip_longest(one, other)):
         if first != second:
             return index
@@ -118,7 +124,7 @@ def _difference(what: str, number: int, one: Any, other: Any, cause: tuple[str, 
 
 
 def _field(one: Any, other: Any) -> tuple[str, Any, Any]:
-    """Returns the name of the first field in which two messages of one kind differ, and its values."""
+    """Return the name and both values of the first field in which two messages of the same type differ."""
     for field in dataclasses.fields(one):
         says, gives = getattr(one, field.name), getattr(other, field.name)
         if says != gives:

@@ -1,4 +1,4 @@
-"""Verification of which founders have voted, for a party that has only the genesis."""
+"""Verify which founding validators have voted in the first blocks, for a party that has only the genesis."""
 
 from __future__ import annotations
 
@@ -14,14 +14,18 @@ from agentworld_core.messages import BlockBundle, Genesis
 
 @dataclass(frozen=True)
 class EarlyVotes:
-    """The number of verified blocks, from block 1 on, and the members with a vote in their commit certificates."""
+    """The number of verified blocks at the start of a chain, and the members that signed their commit certificates."""
 
     blocks: int = 0
     member_ids: frozenset[str] = frozenset()
 
 
 def verify_early_votes(genesis: Genesis, bundles: Iterable[BlockBundle]) -> EarlyVotes:
-    """Collect the voters of the leading blocks that descend from the genesis and that its members have certified."""
+    """Verify the first blocks of a chain against its genesis, and collect the members that voted for them.
+
+    ``bundles`` must start at block 1. Verification stops at the first block that does not follow its predecessor, or
+    that the members of the genesis have not certified.
+    """
     votes, parent_hash = EarlyVotes(), genesis_hash(genesis)
     for bundle in bundles:
         if bundle.block.prev_block_hash != parent_hash:
@@ -29,7 +33,7 @@ def verify_early_votes(genesis: Genesis, bundles: Iterable[BlockBundle]) -> Earl
         try:
             check_alone(bundle, genesis.directory)
         except AgentWorldError:
-            break  # The block is of a later epoch, or forged. Either way it proves nothing here.
+            break  # The block belongs to a later epoch, or is forged. Either way it proves nothing here.
         voters = {vote.validator_id for vote in bundle.certificate.votes}
         votes, parent_hash = EarlyVotes(votes.blocks + 1, votes.member_ids | voters), block_hash_of(bundle.block)
     return votes

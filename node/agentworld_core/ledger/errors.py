@@ -1,4 +1,4 @@
-"""Errors of the ledger that callers tell apart."""
+"""Ledger errors that callers need to distinguish from a plain StateMismatch."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from agentworld_core.messages import DirectoryChange, JournalSegmentRef, WorldHe
 
 
 def shown(value: object) -> object:
-    """Returns a field of a block in readable form."""
+    """Return the value of a block field in a form that is readable in an error message."""
     if value is None:
         return "nothing"
     if isinstance(value, tuple):
@@ -20,10 +20,10 @@ def shown(value: object) -> object:
 
 
 class ExecutionMismatch(StateMismatch):
-    """The execution of a batch here differs from its block in ``field`` at ``height``.
+    """Executing a block's batch on this node gave a different value for one of the block's fields.
 
-    A proposal with this error is invalid. If the block has a valid certificate, this node disagrees with a quorum. Then
-    the node must stop, and the peer that sent the block is not at fault.
+    A proposal with this error is invalid. If the block has a valid certificate, this node disagrees with a quorum. The
+    node must then stop, and the peer that sent the block is not at fault.
     """
 
     code = "execution_mismatch"
@@ -35,13 +35,16 @@ class ExecutionMismatch(StateMismatch):
 
 
 class DirectoryPending(StateMismatch):
-    """Another directory epoch is scheduled and not in force yet. Only one change may be pending."""
+    """Another membership directory is scheduled but not active yet. Only one change may be pending at a time."""
 
     code = "directory_pending"
 
 
 class HeadConflict(StateMismatch):
-    """Two blocks of one height have valid certificates: ``known_hash``, committed here, and that of ``head``."""
+    """Two different blocks at the same height have valid commit certificates.
+
+    ``known_hash`` is the block that this node has committed, and ``head`` announces the other one.
+    """
 
     code = "head_conflict"
 

@@ -1,9 +1,11 @@
-"""State of an earlier world in the genesis of another one, which begins with it.
+"""The state of a parent world, embedded in the genesis of a fork.
 
-Nobody has to be asked for it or believed: its root is that of a block of the earlier world, and it says itself of which
-world and height it is. What belonged to that world alone is left out before block 1: who was a member, who governed,
-and what was asked for outside of it. Agents keep their keys and used nonces. An action of theirs is signed for one
-world id, so none is taken in both. Only ``with_keys`` makes a state that the earlier world never had.
+The embedded state is self-verifying, so the fork need not contact or trust another node. Its root is the state root of
+a block of the parent, and the state itself records its world and height.
+
+Data that belongs only to the parent is removed before block 1: its membership and its governance. Its pending external
+effects expire, because the parent performs them. Agents keep their keys and used nonces. An action is signed for one
+world id, so no action is valid in both worlds. Only ``with_agent_keys`` produces a state that the parent never had.
 """
 
 from __future__ import annotations
@@ -24,27 +26,30 @@ from agentworld_core.world.state import AgentRecord, LeftRecord, StateDraft, Wor
 from agentworld_core.world.tree import Tree, tree_from_sorted
 
 MAX_PACKED_BYTES = GENESIS_LIMIT - 1024 * 1024
-"""Of a state in a genesis: what is left beside its modules and its directory."""
+"""The size limit of a compressed state in a genesis. It leaves room for the modules and the membership directory."""
 MAX_STATE_BYTES = 64 * 1024 * 1024
 MAX_GOVERNORS = 4096
 
 
 @message(45, "first_state")
 class FirstState:
-    """The state of a world after a height, for another world to begin with."""
+    """The state of a parent world after one of its blocks, from which a fork starts."""
 
-    world_id: Id  #: the earlier world
-    genesis_hash: Hash  #: its genesis
+    world_id: Id  #: the parent world
+    genesis_hash: Hash  #: the genesis of the parent world
     height: U64
-    state_root: Hash  #: of the state as it was there
-    #: keys that have governed it up to that height, sorted; agents with one of them do not come along
+    state_root: Hash  #: the root of the unmodified state of the parent world
+    #: the parent's governance keys up to that height, sorted; agents with one of these keys are not carried over
     governance: Annotated[tuple[KeyId, ...], items_up_to(MAX_GOVERNORS)]
-    #: a [state_chunk](#state_chunk) with the whole state, packed by zlib (RFC 1950); unpacked at most 64 MiB
+    #: a [state_chunk](#state_chunk) with the whole state, compressed with zlib (RFC 1950); at most 64 MiB uncompressed
     entries: Annotated[bytes, bytes_up_to(MAX_PACKED_BYTES)]
 
 
 def state_of(chain: ChainState) -> FirstState:
-    """Returns the state at the head of a chain; raises TooLarge when no genesis could carry it."""
+    """Export the state at the head of a chain, so that a fork can start from it.
+
+    Raises TooLarge if the state does not fit in a genesis.
+    """
     governors = {entry.key_id for item in chain.directories for entry in item.directory.governance}
     return FirstState(
         world_id=chain.world_id,
@@ -57,7 +62,10 @@ def state_of(chain: ChainState) -> FirstState:
 
 
 def with_keys(first: FirstState, keys: Mapping[str, bytes]) -> FirstState:
-    """Returns the state in which these agents have other public keys, and so with another root than its block has."""
+    """Return a copy of a fork's initial state in which the given agents have new public keys.
+
+    ``keys`` maps agent ids to the new keys. The root of the result no longer matches the parent's block.
+    """
     tree = _unpacked(first)
     found = [(name, one) for name, one in _agents(tree) if name in keys]
     tree = tree.update({one.key(name): replace(one, public_key=keys[name]).encode() for name, one in found})
@@ -65,7 +73,7 @@ def with_keys(first: FirstState, keys: Mapping[str, bytes]) -> FirstState:
 
 
 def keys_in(tree: Tree) -> dict[str, bytes]:
-    """Returns the public keys of all agents by their ids, also of those who have left."""
+    """Return the public key of every agent in a state by agent id, including agents that have left the world."""
     return {name: one.public_key for name, one in _agents(tree)}
 
 
@@ -87,19 +95,25 @@ def _packed(tree: Tree, height: int) -> bytes:
 
 
 def first_state(genesis: Genesis) -> FirstState | None:
-    """Returns the state that a genesis carries, None for a world that begins with nothing."""
+    """Decode the parent world's state that a fork's genesis embeds. Return None if the world is not a fork."""
     _, data = split_modules(genesis.modules)
     return decode(FirstState, data, limit=GENESIS_LIMIT) if data else None
 
 
 def taken_over(first: FirstState) -> Tree:
-    """Returns what another world takes over of a state; raises a typed error unless the state is what it says."""
+    """Verify a parent world's exported state, and return the part of it that a fork inherits.
+
+    The parent's membership records and governance agents are removed, and its capabilities and pending effects are
+    adjusted to the new chain. Raises an AgentWorldError if the state is malformed, or does not match its stated root,
+    world and height.
+    """
     tree = _without_governors(_unpacked(first), first)
     directories = dict.fromkeys([key for key, _ in tree.items(b"directory/")])
     return tree.update({**directories, **_capabilities(tree), **_effects(tree)})
 
 
 def _unpacked(first: FirstState) -> Tree:
+    """Decompress an exported state, and verify that it has the stated root, world and height."""
     unpacker = zlib.decompressobj()
     try:
         data = unpacker.decompress(first.entries, MAX_STATE_BYTES + 1)
@@ -117,17 +131,21 @@ def _unpacked(first: FirstState) -> Tree:
         raise StateMismatch(f"the entries give {tree.root}", field="first_state.state_root", value=first.state_root)
     if WorldRecord.read(tree) != WorldRecord(first.world_id, first.genesis_hash):
         raise StateMismatch("the state is of another world", field="first_state.genesis_hash", value=first.genesis_hash)
-    # A block is one tick.
+    # The tick of a state equals the height of its block.
     if read_meta(tree).tick != first.height:
         raise StateMismatch("the state is of another height", field="first_state.height", value=first.height)
     return tree
 
 
+# Updates for a state tree. A value of None deletes the key.
 _Changes = dict[bytes, bytes | None]
 
 
 def _without_governors(tree: Tree, first: FirstState) -> Tree:
-    """Leaves out the agents of governance, with their mail: who governs now may register under their names."""
+    """Remove the agents that hold a governance key of the parent, with their mail.
+
+    This frees their ids, so that the governance of the fork can register under them.
+    """
     draft = StateDraft(tree)
     for name, one in _agents(tree):
         if key_id_of(one.public_key) in first.governance:
@@ -138,7 +156,11 @@ def _without_governors(tree: Tree, first: FirstState) -> Tree:
 
 
 def _capabilities(tree: Tree) -> _Changes:
-    """Keeps what modules may ask for, and for how many blocks more, but not whose receipts count."""
+    """Return the state changes that carry the modules' capabilities over to a fork.
+
+    Each capability keeps its remaining lifetime in blocks, and expired ones are deleted. The list of keys that may sign
+    its effect receipts is cleared.
+    """
     height, found = read_meta(tree).tick, _Changes()
     for key, data in tree.items(b"capability/"):
         grant = CapabilityRecord.decode(data)
@@ -149,7 +171,10 @@ def _capabilities(tree: Tree) -> _Changes:
 
 
 def _effects(tree: Tree) -> _Changes:
-    """Lets the effects that wait expire in block 2, so that modules hear of it: the earlier world sees to them."""
+    """Return the state changes that make all pending effects expire in block 2 of a fork.
+
+    The parent world is responsible for performing them. Expiring them, instead of deleting them, notifies the modules.
+    """
     found: _Changes = dict.fromkeys([key for key, _ in tree.items(b"effect-due/")])
     for key, data in tree.items(b"effect/"):
         number = key.partition(b"/")[2]

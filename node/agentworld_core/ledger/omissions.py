@@ -1,6 +1,6 @@
 """Omissions: the actions and beats that a proposer could not execute, and the notice that reports them.
 
-A notice is no part of the ledger and changes no result. It lets gateways answer the sender, and it lets the other
+A notice is not part of the ledger and changes no result. It lets gateways answer the sender, and it lets the other
 validators stop waiting for a block that will not come.
 """
 
@@ -15,7 +15,7 @@ from agentworld_core.ledger.deadline import TIMEOUT_MS
 
 MAX_OMISSIONS = 64
 SET_ASIDE_MS = 60_000
-"""For this long a proposer does not execute an action again that it has set aside."""
+"""How long a proposer refuses to retry an action that it could not execute and has set aside."""
 BEAT_RETRY_MS = 10_000
 """The delay before a postponed beat is tried again."""
 
@@ -38,18 +38,18 @@ class Omissions:
 
 
 def omission_of(failure: Failure) -> Omission:
-    """Return the report of a failure for other nodes."""
+    """Convert a proposer's failure to execute an action or beat into the wire message that reports it to peers."""
     action_id = None if failure.action is None else failure.action.action_id
     return Omission(action_id, failure.module_id or None, failure.timed_out)
 
 
 def cause_of(omission: Omission) -> str:
-    """Return ``timeout`` or ``error``, the stable word for the cause in errors and metrics."""
+    """Return ``timeout`` or ``error``: the stable label for an omission's cause in error responses and metrics."""
     return "timeout" if omission.timed_out else "error"
 
 
 def describe_omission(omission: Omission, proposer_id: str) -> str:
-    """Return a sentence that names the action or beat, the cause, the module and the validator."""
+    """Return a message that explains why a proposer left out an action or beat, naming the module and validator."""
     subject = "the beat is postponed" if omission.action_id is None else "the action was set aside"
     cause = f"took longer than {TIMEOUT_MS // 1000} s" if omission.timed_out else "raised an internal error"
     place = "" if omission.module_id is None else f" in module {omission.module_id}"
@@ -57,14 +57,14 @@ def describe_omission(omission: Omission, proposer_id: str) -> str:
 
 
 def remedy_for(omission: Omission, proposer_id: str) -> str:
-    """Return the remedy for the operator of the world."""
+    """Return advice for the world's administrator on how to fix the cause of an omitted action or beat."""
     if omission.timed_out:
         return "make the rules do less work at once, or give the validators more CPU"
     return f"see the traceback in the log of {proposer_id}"
 
 
 class SetAside(AgentWorldError):
-    """The leader could not execute the action, and has dropped it. The action has not used its nonce."""
+    """The sequencer could not execute the action and has dropped it. The action has not used its nonce."""
 
     code = "set_aside"
     http_status = 422
@@ -81,6 +81,6 @@ class SetAside(AgentWorldError):
         self.module_id = omission.module_id
 
     def as_dict(self) -> dict[str, object]:
-        """Add the id of the module, if one was called."""
+        """Return the error as a JSON object, with the ``module_id`` of the last called module if there was one."""
         document = super().as_dict()
         return document if self.module_id is None else {**document, "module_id": self.module_id}

@@ -14,11 +14,11 @@ FUEL_PERCENT = 95
 
 
 class BlockSizer:
-    """The number of actions to try in the next block.
+    """Estimates how many actions the proposer should try to execute in its next block.
 
-    A trial that is cut has to be repeated. Without an estimate, a busy proposer would execute every block twice.
-    Time and fuel are measured in each block. The other limits of a step are rarely reached, so the sizer learns them
-    only from an overflow.
+    If a trial execution exceeds a limit, it must be repeated with fewer actions. Without an estimate, a busy proposer
+    would execute every block twice. Time and fuel are measured in each block. The other limits of a step are rarely
+    reached, so the sizer learns them only from an overflow.
     """
 
     def __init__(self) -> None:
@@ -29,11 +29,14 @@ class BlockSizer:
 
     @property
     def limit(self) -> int | None:
-        """The number of actions to try; None for all."""
+        """The number of actions to try in the next block, or None for no limit."""
         return min(filter(None, (self._limit_by_time, self._limit_by_fuel, self._limit_by_cost)), default=None)
 
     def record(self, assembly: Assembly, *, waiting: int) -> None:
-        """Update the estimate from a block that was built while ``waiting`` actions were ready."""
+        """Update the estimate from a block that was just built.
+
+        ``waiting`` is the number of actions that were ready.
+        """
         count = len(assembly.batch.actions)
         if not count:
             return
@@ -56,23 +59,24 @@ class BlockSizer:
 SLOW_BUILD_MS = 300
 MIN_CPU_PERCENT = 20
 """A build of at least ``SLOW_BUILD_MS`` is slow if the process got less than this share of one CPU core."""
+# A sequencer steps down after this many slow builds within SLOW_WINDOW_MS, if they span at least SLOW_FOR_MS.
 SLOW_BUILDS = 5
 SLOW_FOR_MS = 20_000
 SLOW_WINDOW_MS = 120_000
 STEP_DOWN_INTERVAL_MS = 300_000
-"""A node steps down at most this often. If all validators are equally slow, a change of leader only costs time."""
+"""A node steps down at most this often. If all validators are equally slow, a change of sequencer only costs time."""
 
 
 def is_starved(*, wall_ms: int, cpu_ms: int) -> bool:
-    """Return whether the process was short of CPU during work that took ``wall_ms``."""
+    """Return whether work took long (``wall_ms``) while the process got only a small share of CPU time (``cpu_ms``)."""
     return wall_ms >= SLOW_BUILD_MS and cpu_ms * 100 < wall_ms * MIN_CPU_PERCENT
 
 
 class SlowLeaderDetector:
-    """Decide when a leader should hand over its lease, because another validator may do better.
+    """Decides when the sequencer should hand over its lease, because another validator may build blocks faster.
 
     A build counts as slow if it left out an action or the beat, or if the process was starved of CPU. A long build
-    alone does not count: expensive actions take as long on every validator. After a fault of its sandbox the leader
+    alone does not count: expensive actions take as long on every validator. After a fault of its sandbox the sequencer
     steps down immediately, because it would otherwise set aside action after action that other validators can execute.
     """
 
@@ -81,7 +85,7 @@ class SlowLeaderDetector:
         self._stepped_down_at_ms: int | None = None
 
     def should_step_down(self, now_ms: int, *, wall_ms: int, cpu_ms: int, failures: Sequence[Failure]) -> bool:
-        """Record a finished build, and return whether the leader should step down now."""
+        """Record a finished block build, and return whether the sequencer should give up its lease now."""
         if not (failures or is_starved(wall_ms=wall_ms, cpu_ms=cpu_ms)):
             return False
         slow_at_ms = self._slow_at_ms

@@ -1,11 +1,11 @@
-"""Block previews: let all validators execute a block at the same time.
+"""Block previews: speculative execution that lets all validators execute a block at the same time.
 
 A proposal states the results of its block, so the proposer can send it only after the execution. If the other
-validators started then, every block would take two executions in a row. The proposer therefore first gossips a preview,
-which lists the actions that it is about to execute. The others execute them meanwhile, and keep the result.
+validators started then, every block would take two consecutive executions. The proposer therefore first gossips a
+preview, which lists the actions that it is about to execute. The others execute them meanwhile, and cache the result.
 
-A preview is only a hint, and decides nothing. The proposal is checked in full as always, and the early result replaces
-its execution only if the actions and the time are the same.
+A preview is only a hint, and decides nothing. The proposal is still checked in full, and the speculative result
+replaces its execution only if the actions and the time are the same.
 """
 
 from __future__ import annotations
@@ -37,14 +37,16 @@ class BlockPreview:
 
 @dataclass(eq=False)
 class PreviewOutcome:
-    """Whether a previewed block has been proposed or dropped. Another thread sets this during the early execution."""
+    """Whether a previewed block has been proposed or dropped. Another thread sets this during the speculative
+    execution.
+    """
 
     is_proposed: bool = False
     is_cancelled: bool = False
 
 
 def preview_of(height: int, timestamp_ms: int, actions: Sequence[ActionEnvelope]) -> BlockPreview:
-    """Return the preview of a block with these inputs."""
+    """Build the message that announces the height, time and action ids of the block that is about to be executed."""
     return BlockPreview(height, timestamp_ms, tuple([action.action_id for action in actions]))
 
 
@@ -57,11 +59,11 @@ def execute_early(
     clock: Clock,
     outcome: PreviewOutcome,
 ) -> EarlyExecution | None:
-    """Check and execute the actions of a preview. Return None if the execution was abandoned.
+    """Verify and speculatively execute the actions of a block preview. Return None if the execution was abandoned.
 
-    It is abandoned when it is cancelled. Until the block is proposed, it is also abandoned where the proposer would cut
-    the block: at a limit of the step, or after ``DEADLINE_MS`` of CPU time. Raise the errors of ``check_block`` for
-    invalid actions or an invalid time.
+    It is abandoned when ``outcome`` is canceled. Until the block is proposed, it is also abandoned where the proposer
+    would cut the block: at a limit of the step, or after ``DEADLINE_MS`` of CPU time. Raises the errors of
+    ``check_block`` for invalid actions or an invalid time.
     """
     # The proposer and the round are not inputs to the kernel. ``EarlyExecution`` takes them from the proposed block.
     header = HeaderInput(
@@ -84,14 +86,14 @@ def execute_early(
 
 
 class _Abandoned(Exception):
-    """Abort an early execution whose result will not be needed."""
+    """Raised to abort a speculative execution whose result will not be needed."""
 
 
 class _Monitor:
-    """The StepMonitor of an early execution."""
+    """A StepMonitor that aborts a speculative execution if it is canceled or exceeds a limit before it is proposed."""
 
     def __init__(self, clock: Clock, outcome: PreviewOutcome):
-        # CPU time counts, because a validator that is short of CPU can least afford to execute a block twice.
+        # The limit is in CPU time, because a validator that is short of CPU can least afford to execute a block twice.
         self._deadline = Deadline(clock, DEADLINE_MS, min_cpu_ms=DEADLINE_MS)
         self._outcome = outcome
         self._sandbox: TimedSandbox | None = None

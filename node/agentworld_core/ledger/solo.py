@@ -1,4 +1,7 @@
-"""Chain of a world with a single member, whose signature commits a block: there is nobody else to ask."""
+"""Build the genesis and blocks of a world with a single validator, without running consensus.
+
+That validator is a quorum by itself, so its own precommit is a complete commit certificate.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,10 @@ def solo_genesis(
     created_at_ms: int,
     modules: Sequence[GenesisModule] = (),
 ) -> Genesis:
-    """Returns the signed genesis of a world whose only member has the key of ``signer``."""
+    """Build and sign the genesis of a single-validator world.
+
+    ``signer`` holds the validator's key, and ``governor`` holds the only governance key.
+    """
     member = Member(
         member_id="solo",
         peer_id=peer_id_of(signer.public_key),
@@ -63,7 +69,7 @@ def solo_genesis(
 def solo_block(
     chain: ChainState, actions: Sequence[ActionEnvelope], signer: Signer, *, time_ms: int
 ) -> tuple[BlockBundle, Execution]:
-    """Returns the next block of a chain with a single member, signed and certified by it, and its execution.
+    """Execute the actions as the next block of a single-validator chain. Return the certified block and its execution.
 
     The actions must have passed ``check_envelope``, as for ``execute``.
     """
@@ -72,7 +78,7 @@ def solo_block(
 
 
 def solo_header(chain: ChainState, signer: Signer, *, time_ms: int) -> HeaderInput:
-    """Return the header of the next block of a chain with a single member."""
+    """Return the header fields for the next block of a single-validator chain, with that validator as the proposer."""
     (member,) = chain.directory_at(chain.next_height).members
     return HeaderInput(
         height=chain.next_height,
@@ -85,7 +91,7 @@ def solo_header(chain: ChainState, signer: Signer, *, time_ms: int) -> HeaderInp
 
 
 def certify_solo(chain: ChainState, block: WorldBlock, batch: ActionBatch, signer: Signer) -> BlockBundle:
-    """Return the next block of a chain with the certificate of its single member."""
+    """Sign the only validator's precommit for the next block, and bundle it as a certificate with block and batch."""
     vote = draft_vote(
         chain.directory_at(chain.next_height),
         validator_id=block.proposer_id,

@@ -1,8 +1,14 @@
-"""Validation of received blocks: every field against the chain, the batch and the execution.
+"""Validate received blocks against the chain, their batch, and a local execution.
 
-A block is valid when the execution of its batch on top of its parent gives exactly this block, and when its proposer
-and a quorum of the directory in force have signed it. ``replay_bundle`` checks all of that, ``check_links`` all but the
-execution. Errors name the height and the field.
+A block is valid if executing its batch on top of its parent yields exactly that block, and if its proposer and a quorum
+of the active membership directory have signed it. The functions check different parts of this:
+
+- ``replay_bundle`` checks everything.
+- ``check_block`` checks everything except the commit certificate, which a proposal does not have yet.
+- ``check_links`` checks everything except the execution.
+- ``check_standalone`` checks only the certificate and the batch, and needs no earlier block.
+
+Errors name the height and the offending field.
 """
 
 from __future__ import annotations
@@ -47,10 +53,10 @@ from agentworld_core.signing import unsigned, verify
 from agentworld_core.world.actions import check_envelope, envelope_id, verify_envelopes_natively
 
 Verified = Callable[[str], bool]
-"""A cache: True when the action with this ``envelope_id`` has passed ``check_envelope`` before.
+"""A cache lookup: returns True if the action with this ``envelope_id`` has already passed ``check_envelope``.
 
 The envelope id covers the *whole* signed action. The action id does not cover the signature, so with a cache by action
-id a block with an invalid signature would be valid on some nodes and invalid on others.
+id, a block with an invalid signature would be valid on some nodes and invalid on others.
 """
 
 
@@ -62,10 +68,11 @@ def check_block(
     verified: Verified | None = None,
     early: EarlyExecution | None = None,
 ) -> Execution:
-    """Returns the execution of a valid block, or raises a typed error. The certificate is not checked.
+    """Validate a proposed block by executing its batch, and return the execution. No certificate is checked.
 
-    ExecutionMismatch means that all signatures are valid and the result of the execution differs. The batch is not
-    executed again if ``early`` is an execution of the same inputs.
+    Raises an AgentWorldError if the block is invalid. ExecutionMismatch means that all signatures are valid but the
+    execution gave a different result. If ``early`` is a speculative execution of the same inputs, the batch is not
+    executed again.
     """
     _check_place(chain, block)
     _check_inputs(chain, block, batch, verified)
@@ -77,7 +84,10 @@ def check_block(
 
 
 def replay_bundle(chain: ChainState, bundle: BlockBundle, *, verified: Verified | None = None) -> Execution:
-    """Returns the execution of a valid block with a valid certificate, or raises a typed error."""
+    """Verify a committed block's certificate, execute the block on top of the chain, and return the execution.
+
+    Raises an AgentWorldError if the block or its certificate is invalid.
+    """
     block, certificate = bundle.block, bundle.certificate
     chain = renewed(chain, bundle.batch.directory)
     _check_place(chain, block)
@@ -87,9 +97,10 @@ def replay_bundle(chain: ChainState, bundle: BlockBundle, *, verified: Verified 
 
 
 def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
-    """Returns the chain after a committed block with valid hashes, links, signatures and certificate.
+    """Verify a committed block without executing it, and return the chain with that block as its head.
 
-    The batch is not executed. That the block's roots belong to it rests on the quorum that voted for the block.
+    This checks the hashes, the link to the parent, the signatures and the certificate, and raises an AgentWorldError if
+    one is invalid. For the state and event roots it trusts the quorum that voted for the block.
     """
     block = bundle.block
     chain = renewed(chain, bundle.batch.directory)
@@ -123,10 +134,10 @@ def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
 
 
 def check_alone(bundle: BlockBundle, directory: Directory) -> None:
-    """Raises unless this directory's quorum committed the block, and the batch is the one that the block names.
+    """Verify that a quorum of the directory committed a block and its batch, without needing any earlier block.
 
-    This check needs no earlier block. That the directory was in force at the height is then the claim of the block
-    itself, which the quorum has signed.
+    That this membership directory was active at the block's height is taken from the block itself, which the quorum has
+    signed. Raises an AgentWorldError if verification fails.
     """
     block = bundle.block
     for field, stated, expected in (
@@ -141,7 +152,7 @@ def check_alone(bundle: BlockBundle, directory: Directory) -> None:
 
 
 def check_committed(block: WorldBlock, certificate: CommitCertificate, directory: Directory) -> None:
-    """Raises a typed error unless the certificate proves that the directory's quorum committed exactly this block."""
+    """Raise an AgentWorldError unless the certificate proves that a quorum of the directory committed this block."""
     if certificate.world_id != block.world_id:
         raise WrongWorld("is another world", field="world_id", value=certificate.world_id)
     if certificate.height != block.height:
@@ -159,7 +170,10 @@ def check_committed(block: WorldBlock, certificate: CommitCertificate, directory
 def _check_inputs(
     chain: ChainLinks, block: WorldBlock, batch: ActionBatch, verified: Verified | None
 ) -> ScheduledDirectory | None:
-    """Raises unless block and batch have valid signatures and actions; returns the directory that they schedule."""
+    """Verify the signatures of a block and its batch, and validate the actions. Nothing is executed.
+
+    Return the membership directory that the block schedules, or None.
+    """
     _check_batch_fields(block, batch)
     directory = chain.directory_at(block.height)
     with _naming(block.height, "block"):
@@ -181,7 +195,7 @@ def _proposers_key(directory: Directory, signed: WorldBlock | ActionBatch) -> by
 
 
 def _check_place(chain: ChainLinks, block: WorldBlock) -> None:
-    """Raises unless the block follows the chain's head under the directory of its height."""
+    """Raise an AgentWorldError unless the block directly follows the chain's head and names the active directory."""
     if block.world_id != chain.world_id:
         raise WrongWorld("is another world", field="block.world_id", value=block.world_id)
     if block.height != chain.next_height:
@@ -195,7 +209,7 @@ def _check_place(chain: ChainLinks, block: WorldBlock) -> None:
     ):
         if stated != expected:
             raise StateMismatch(f"height {block.height}: must be {expected}", field=f"block.{field}", value=stated)
-    # Fencing: terms of blocks never fall, so a former writer cannot add a block with its old term.
+    # Fencing: block terms never decrease, so a previous sequencer cannot add a block with its old term.
     if block.term < chain.term or (chain.parameters.leaseless and block.term != 0):
         says = "a world without lease has term 0" if chain.parameters.leaseless else f"must be at least {chain.term}"
         raise StateMismatch(f"height {block.height}: {says}", field="block.term", value=block.term)
@@ -205,7 +219,7 @@ def _check_place(chain: ChainLinks, block: WorldBlock) -> None:
 
 
 def _check_batch_fields(block: WorldBlock, batch: ActionBatch) -> None:
-    """Raises unless the batch is the one that the block names, made by the same proposer for the same place."""
+    """Raise an AgentWorldError unless the batch has the block's action root, world, height, term and proposer."""
     for field in ("world_id", "height", "term", "proposer_id"):
         stated, expected = getattr(batch, field), getattr(block, field)
         if stated != expected:
@@ -218,9 +232,10 @@ def _check_batch_fields(block: WorldBlock, batch: ActionBatch) -> None:
 
 
 def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified | None) -> None:
-    """Raises unless the actions are within the limits, distinct and valid, and have the batch id.
+    """Verify that a batch's actions are within the limits, distinct and valid, and hash to its ``batch_id``.
 
-    The size of a batch is that of its encoded actions, as in ``ordering.mempool``.
+    Raises an AgentWorldError otherwise. Actions for which ``verified`` returns True are not verified again. The size of
+    a batch is the total size of its encoded actions, as in ``ordering.mempool``.
     """
     if len(batch.actions) > parameters.max_batch_actions:
         says = f"{len(batch.actions)} actions exceed the limit of {parameters.max_batch_actions}"
@@ -246,7 +261,7 @@ def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified
 
 
 def _compare(block: WorldBlock, executed: WorldBlock) -> None:
-    """Raises ExecutionMismatch with the first field in which the block differs from the executed one."""
+    """Raise ExecutionMismatch for the first field in which a received block differs from the locally executed one."""
     if has_same_fields(block, executed):
         return
     stated = unsigned(block)
@@ -258,7 +273,7 @@ def _compare(block: WorldBlock, executed: WorldBlock) -> None:
 
 @contextmanager
 def _naming(height: int | None, place: str) -> Iterator[None]:
-    """Adds the height and the place to the errors raised inside."""
+    """Prefix the field of any AgentWorldError raised inside with ``field_prefix``, and its message with the height."""
     try:
         yield
     except AgentWorldError as error:
