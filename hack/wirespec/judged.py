@@ -16,7 +16,7 @@ from agentworld_core.consensus.certificates import build_certificate
 from agentworld_core.consensus.height import draft_vote
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import HeaderInput, action_root_of, block_hash_of, execute
-from agentworld_core.ledger.chain import ChainState, renewed
+from agentworld_core.ledger.chain import ChainState, with_rekey
 from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.validate import check_links, replay_bundle
 from agentworld_core.membership.directory import directory_hash
@@ -60,7 +60,7 @@ def make_bundle(
         height=height, term=TERM, attempt=0, proposer_id="a", key_id=signer("a").key_id, timestamp_ms=TIME + height
     )
     with contextlib.suppress(AgentWorldError):
-        chain = renewed(chain, directory)
+        chain = with_rekey(chain, directory)
     signed_batch = sign(dataclasses.replace(proposed, **(batch or {})), signer("a"))
     try:
         made = execute(chain, signed_batch, header).block

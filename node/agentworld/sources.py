@@ -20,7 +20,7 @@ from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode
 from agentworld_core.errors import InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_hash
-from agentworld_core.ledger.fork_state import FirstState, state_of
+from agentworld_core.ledger.fork_state import FirstState, export_fork_state
 from agentworld_core.messages import GENESIS_LIMIT
 
 
@@ -60,7 +60,7 @@ async def _read(place: Path | str, height: int | None, genesis_hash: str | None)
             source = opened.enter_context(ArchiveSource(place))
         else:
             source = await opened.enter_async_context(GatewayClient(place))
-        return state_of(await chain_at(source, await check_trusted(source, genesis_hash), height))
+        return export_fork_state(await chain_at(source, await check_trusted(source, genesis_hash), height))
 
 
 def _forked(options: dict[str, object]) -> FirstState:

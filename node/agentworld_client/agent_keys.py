@@ -6,7 +6,7 @@ from agentworld_client.keys import generate, load, save
 from agentworld_client.util.files import user_folder
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
-from agentworld_core.ledger.fork_state import first_state
+from agentworld_core.ledger.fork_state import embedded_state
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import Genesis
 from agentworld_core.signing import Ed25519Signer
@@ -32,7 +32,7 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
 
 def _brought_along(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     """Returns the key of an agent that is registered before the first block, if this user has it for another world."""
-    state = None if first_state(genesis) is None else genesis_state(genesis)
+    state = None if embedded_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None
     found = map(load, sorted((user_folder() / ".agents").glob(f"*/{agent}.pem")))

@@ -271,7 +271,7 @@ def count_certificates_by_votes(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_the_parent(patch: pytest.MonkeyPatch) -> None:
-    place, compare = validate._check_place, validate._compare
+    place, compare = validate._check_follows_head, validate._compare
 
     def anywhere(state: ChainState, block: WorldBlock) -> None:
         place(state, dataclasses.replace(block, prev_block_hash=state.block_hash))
@@ -279,7 +279,7 @@ def ignore_the_parent(patch: pytest.MonkeyPatch) -> None:
     def otherwise_equal(block: WorldBlock, executed: WorldBlock) -> None:
         compare(dataclasses.replace(block, prev_block_hash=executed.prev_block_hash), executed)
 
-    patch.setattr(validate, "_check_place", anywhere)
+    patch.setattr(validate, "_check_follows_head", anywhere)
     patch.setattr(validate, "_compare", otherwise_equal)
 
 

@@ -19,7 +19,13 @@ from agentworld_client.source import WorldSource
 from agentworld_core.codec import Value, decode, decode_value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import HashMismatch, MalformedEncoding
-from agentworld_core.ledger.fork_state import FirstState, first_state, keys_in, taken_over, with_keys
+from agentworld_core.ledger.fork_state import (
+    FirstState,
+    agent_keys_of,
+    embedded_state,
+    import_fork_state,
+    with_agent_keys,
+)
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
 from agentworld_core.messages import ActionEnvelope, Genesis, Receipt, ReceiptList, manifest_of, split_modules
 from agentworld_core.world.modules.manifest import parse_manifest
@@ -95,7 +101,7 @@ async def compare_futures(
     Raises VerificationFailed when the earlier world has another state there than the later one says.
     """
     documents = await one.genesis(), await other.genesis()
-    firsts = first_state(documents[0]), first_state(documents[1])
+    firsts = embedded_state(documents[0]), embedded_state(documents[1])
     hashes = genesis_hash(documents[0]), genesis_hash(documents[1])
     match firsts:
         case (FirstState() as origin, _) if origin.genesis_hash == hashes[1]:
@@ -105,7 +111,7 @@ async def compare_futures(
         case (FirstState() as origin, FirstState() as second) if _place(origin) == _place(second):
             root, starts = second.state_root, (1, 1)
             if root != origin.state_root:
-                _check_keys(origin, taken_over(second), root)
+                _check_keys(origin, import_fork_state(second), root)
         case _:
             return None
     alike, parted = 0, None
@@ -120,7 +126,7 @@ async def compare_futures(
         alike += 1
         progress(alike, alike)
     new = [_new_modules(documents[at]) if starts[at] == 1 and firsts[at] else {} for at in (0, 1)]
-    before = description_of(taken_over(origin))["modules"] if any(new) else {}
+    before = description_of(import_fork_state(origin))["modules"] if any(new) else {}
     parameters, only_parameters = _differing(before | new[0], before | new[1])
     return Futures(
         origin=dataclasses.replace(origin, state_root=root),
@@ -172,7 +178,7 @@ async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) ->
 
 def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
     """In a program the agents have other keys. With those of the other state it must be that very one."""
-    if with_keys(origin, keys_in(other)).state_root != root:
+    if with_agent_keys(origin, agent_keys_of(other)).state_root != root:
         says = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
         raise VerificationFailed(says, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
 

@@ -23,7 +23,7 @@ from agentworld_core.ids import check_hash, is_hash
 from agentworld_core.ledger.block import MANIFEST_LIMIT, block_hash_of, load_manifest
 from agentworld_core.ledger.chain import SEGMENT_LIMIT
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
-from agentworld_core.ledger.validate import check_alone
+from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, EventSegment, Genesis, ReceiptList, SnapshotManifest
 from agentworld_core.world.tree import MAX_KEY_BYTES, StateProof, Tree, verify_proof
@@ -205,7 +205,7 @@ class Inspector:
         with _proving(bundle.block.height):
             if not 1 <= epoch <= len(self._directories):
                 raise NotFound("there is no such epoch", field="block.directory_epoch", value=epoch)
-            check_alone(bundle, self._directories[epoch - 1])
+            check_standalone(bundle, self._directories[epoch - 1])
 
     async def _prove_directories(self, last: int) -> None:
         found = [self._genesis.directory]

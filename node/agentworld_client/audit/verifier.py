@@ -24,11 +24,11 @@ from agentworld_core.ledger.block import Execution, HeaderInput, execute
 from agentworld_core.ledger.chain import ChainLinks, ChainState, read_events
 from agentworld_core.ledger.difference import (
     Difference,
+    action_positions,
     compare_events,
     compare_receipts,
     differing_segment,
-    earliest,
-    places_of,
+    earlier_difference,
 )
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_hash
@@ -327,7 +327,7 @@ async def compare_results(batch: ActionBatch, one: Results, other: Results) -> D
     try:
         if index is not None:
             events = [await _segment(block.segments[index : index + 1], fetch) for block, fetch in (one, other)]
-            event = compare_events(*events, places=places_of(batch))
+            event = compare_events(*events, positions=action_positions(batch))
         if one[0].receipts_root != other[0].receipts_root:
             lists = [await fetch(block.receipts_root) for block, fetch in (one, other)]
             receipts = [decode(ReceiptList, data, limit=BUNDLE_LIMIT).receipts for data in lists]
@@ -335,7 +335,7 @@ async def compare_results(batch: ActionBatch, one: Results, other: Results) -> D
     except AgentWorldError:
         # The maker of a wrong block need not say what it believes; that the blocks differ is reported all the same.
         return None
-    return earliest(event, receipt, receipts[1])
+    return earlier_difference(event, receipt, receipts[1])
 
 
 async def _segment(

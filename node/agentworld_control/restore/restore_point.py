@@ -15,7 +15,7 @@ from agentworld_control.restore.key_backup import DecryptedBackup, KeyBackup, de
 from agentworld_control.restore.unsigned_backup import select_listed_keys
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
-from agentworld_core.ledger.validate import check_alone
+from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.manifests.resources import Resource, Validator
 from agentworld_core.membership.directory import check_next_directory, missing_voters
 from agentworld_core.membership.parties import governance_keys
@@ -72,7 +72,7 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     if not 1 <= epoch <= len(directories):
         raise NotFound("the bucket has no such epoch", field="epoch", value=epoch, remedy="; ".join(ignored) or None)
     # Else anybody who has an old key of governance could name the epoch in which it counted.
-    check_alone(last, directories[epoch - 1])
+    check_standalone(last, directories[epoch - 1])
     # Keys and revocations may be newer than an older block: those of later directories follow from it too.
     later = directories[epoch - 1 :]
     revocations, unproven = await _revocations(source, later)

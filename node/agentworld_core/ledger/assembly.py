@@ -45,7 +45,7 @@ from agentworld_core.world.modules.sandbox import Sandbox
 
 PROPOSAL_BYTES = 960 * 1024
 """The size limit of a proposal, which must fit in one gossip message together with its envelope."""
-_BLOCK_BYTES = 8 * 1024
+_PROPOSAL_OVERHEAD_BYTES = 8 * 1024
 """The usual size of a proposal without its actions. The exact size is checked after the trial."""
 
 # Values of ``_Trial.done`` before the first action: the kernel has not started, or it is executing the beat.
@@ -159,7 +159,7 @@ def assemble_block(
 def count_fitting(actions: Sequence[ActionEnvelope]) -> int:
     """Return how many leading actions fit in a proposal by size (at least 1), so that no trial is wasted on that."""
     sizes = list(accumulate(map(len, map(encode, actions))))
-    return max(1, bisect_right(sizes, PROPOSAL_BYTES - _BLOCK_BYTES))
+    return max(1, bisect_right(sizes, PROPOSAL_BYTES - _PROPOSAL_OVERHEAD_BYTES))
 
 
 class _Cut(Exception):

@@ -106,11 +106,11 @@ def entry_header(name: str, size: int) -> bytes:
         b"%011o\0" % size,
         b"00000000000\0",  # modification time
     )
-    before = b"".join(fields)
+    before_checksum = b"".join(fields)
     # The fields after the checksum: type, link name, magic and version, owner and group names, device numbers, prefix.
-    after = b"0" + bytes(100) + b"ustar\x0000" + bytes(64) + b"0000000\0" * 2 + bytes(155 + 12)
-    checksum = b"%06o\0 " % sum(before + b" " * 8 + after)
-    header = before + checksum + after
+    after_checksum = b"0" + bytes(100) + b"ustar\x0000" + bytes(64) + b"0000000\0" * 2 + bytes(155 + 12)
+    checksum = b"%06o\0 " % sum(before_checksum + b" " * 8 + after_checksum)
+    header = before_checksum + checksum + after_checksum
     if len(header) != BLOCK_BYTES:
         raise MalformedEncoding("is too long for a name", field="name", value=name)
     return header
@@ -160,19 +160,19 @@ def check_evidence_file(file: EvidenceFile, *, trusted_genesis: str | None = Non
     previous one. Both messages must verify under the last directory, and conflict with each other. Raises an
     AgentWorldError otherwise.
     """
-    found = genesis_hash(file.genesis)
-    if trusted_genesis is not None and trusted_genesis != found:
-        raise HashMismatch(f"is not the genesis of the file, {found}", field="genesis", value=trusted_genesis)
+    actual_hash = genesis_hash(file.genesis)
+    if trusted_genesis is not None and trusted_genesis != actual_hash:
+        raise HashMismatch(f"is not the genesis of the file, {actual_hash}", field="genesis", value=trusted_genesis)
     check_genesis(file.genesis)
     directory = file.genesis.directory
-    for following in file.directories:
-        check_next_directory(directory, following)
-        directory = following
+    for successor in file.directories:
+        check_next_directory(directory, successor)
+        directory = successor
     vote = file.evidence.first
     if vote.world_id != file.genesis.world_id:
         raise WrongWorld("is another world", field="evidence.first.world_id", value=vote.world_id)
     if vote.directory_epoch != directory.epoch:
-        says = f"is not the last epoch of the file, {directory.epoch}"
-        raise StateMismatch(says, field="evidence.first.directory_epoch", value=vote.directory_epoch)
+        detail = f"is not the last epoch of the file, {directory.epoch}"
+        raise StateMismatch(detail, field="evidence.first.directory_epoch", value=vote.directory_epoch)
     check_equivocation(file.evidence, directory)
     return directory

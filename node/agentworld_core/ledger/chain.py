@@ -114,8 +114,8 @@ class ChainLinks:
         Raises NotFound if the height is below 1, or so far ahead that its directory may still change (see ``horizon``).
         """
         if not 1 <= height <= self.horizon:
-            says = f"the directory is known for heights 1 to {self.horizon}"
-            raise NotFound(says, field="height", value=height)
+            detail = f"the directory is known for heights 1 to {self.horizon}"
+            raise NotFound(detail, field="height", value=height)
         for entry in reversed(self.directories):
             if entry.effective_height <= height:
                 return entry
@@ -179,7 +179,7 @@ def governance_of(directory: Directory) -> Governance:
 _Chain = TypeVar("_Chain", bound=ChainLinks)
 
 
-def renewed(chain: _Chain, carried: Directory | None) -> _Chain:
+def with_rekey(chain: _Chain, carried: Directory | None) -> _Chain:
     """Return the chain with ``carried`` active at the next height if it is a rekey, and otherwise unchanged.
 
     ``carried`` is the membership directory in the next block, if any. A rekey is a directory without an activation
@@ -189,8 +189,8 @@ def renewed(chain: _Chain, carried: Directory | None) -> _Chain:
     if carried is None or carried.activation_delay > 0 or chain.renewal is not None:
         return chain
     check_next_directory(chain.directories[-1].directory, carried)
-    renewal = ScheduledDirectory(carried, directory_hash(carried), chain.next_height)
-    return replace(chain, directories=(*chain.directories, renewal))
+    rekey = ScheduledDirectory(carried, directory_hash(carried), chain.next_height)
+    return replace(chain, directories=(*chain.directories, rekey))
 
 
 def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time_ms: int) -> ScheduledDirectory | None:
@@ -200,15 +200,15 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
     directory has expired at the block's time, NewerFormat if it needs an unknown protocol version, StateMismatch if the
     block must carry a different directory (a rekey), and the errors of ``check_next_directory``.
     """
-    renewal = chain.renewal
-    if renewal is not None and (proposed is None or directory_hash(proposed) != renewal.directory_hash):
-        says = f"must be epoch {renewal.directory.epoch}, which governs height {chain.next_height}"
-        raise StateMismatch(says, field="directory", value=None if proposed is None else proposed.epoch)
+    rekey = chain.renewal
+    if rekey is not None and (proposed is None or directory_hash(proposed) != rekey.directory_hash):
+        detail = f"must be epoch {rekey.directory.epoch}, which governs height {chain.next_height}"
+        raise StateMismatch(detail, field="directory", value=None if proposed is None else proposed.epoch)
     if proposed is None:
         return None
-    if renewal is not None:
+    if rekey is not None:
         check_next_directory(chain.directories[-2].directory, proposed)
-        return ScheduledDirectory(proposed, renewal.directory_hash, chain.next_height)
+        return ScheduledDirectory(proposed, rekey.directory_hash, chain.next_height)
     # Only one change may be pending. Each height then has exactly one directory, which all members know in advance, so
     # a change needs no joint consensus as in Raft.
     if chain.pending is not None:
@@ -224,7 +224,7 @@ def plan_directory_change(chain: ChainLinks, proposed: Directory | None, *, time
     return ScheduledDirectory(proposed, directory_hash(proposed), chain.next_height + proposed.activation_delay)
 
 
-def change_of(scheduled: ScheduledDirectory) -> DirectoryChange:
+def directory_change_of(scheduled: ScheduledDirectory) -> DirectoryChange:
     """Return the block header field that announces a scheduled membership directory: epoch, hash and first height."""
     return DirectoryChange(
         epoch=scheduled.directory.epoch,
@@ -239,20 +239,20 @@ def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tupl
     ``directories`` must be in order, starting at epoch 1. Epochs that the state does not know yet are left out. Raises
     StateMismatch if a directory is missing or has the wrong hash, and the errors of ``check_next_directory``.
     """
-    found: list[ScheduledDirectory] = []
+    schedule: list[ScheduledDirectory] = []
     for directory in directories:
         record = DirectoryRecord.read(tree, directory.epoch)
         if record is None:
             break
-        if found:
-            check_next_directory(found[-1].directory, directory)
+        if schedule:
+            check_next_directory(schedule[-1].directory, directory)
         if record.directory_hash != directory_hash(directory):
             raise StateMismatch("is not the epoch that the state names", field="directory", value=directory.epoch)
-        found.append(ScheduledDirectory(directory, record.directory_hash, record.effective_height))
-    last = found[-1].directory.epoch if found else 0
-    if not found or DirectoryRecord.read(tree, last + 1) is not None:
-        raise StateMismatch(f"epoch {last + 1} is missing", field="directory", value=last)
-    return tuple(found)
+        schedule.append(ScheduledDirectory(directory, record.directory_hash, record.effective_height))
+    last_epoch = schedule[-1].directory.epoch if schedule else 0
+    if not schedule or DirectoryRecord.read(tree, last_epoch + 1) is not None:
+        raise StateMismatch(f"epoch {last_epoch + 1} is missing", field="directory", value=last_epoch)
+    return tuple(schedule)
 
 
 # The journal of a block: its events, split into segments that are stored by content id.
@@ -273,7 +273,7 @@ class Journal:
 
 
 @dataclass(frozen=True, kw_only=True)
-class CutJournal:
+class EncodedJournal:
     """The events of a block, split into segments and ready to be stored.
 
     ``journal_ref`` is the content id of the segment list, and ``event_root`` is the hash over all events. ``blobs`` has
@@ -286,7 +286,7 @@ class CutJournal:
     blobs: dict[str, bytes]
 
 
-def segment_events(events: Sequence[WorldEvent], per_segment: int) -> CutJournal:
+def segment_events(events: Sequence[WorldEvent], per_segment: int) -> EncodedJournal:
     """Split the events of a block into encoded segments of ``per_segment`` events. The last one may be shorter.
 
     The segments are made longer if there would otherwise be more than ``MAX_SEGMENTS``.
@@ -305,7 +305,7 @@ def segment_events(events: Sequence[WorldEvent], per_segment: int) -> CutJournal
     blobs[journal_ref] = index
     # A single segment holds all events, so both ids are the same.
     event_root = refs[0].content_hash if len(refs) == 1 else event_root_of(events)
-    return CutJournal(segments=tuple(refs), journal_ref=journal_ref, event_root=event_root, blobs=blobs)
+    return EncodedJournal(segments=tuple(refs), journal_ref=journal_ref, event_root=event_root, blobs=blobs)
 
 
 def event_root_of(events: Sequence[WorldEvent]) -> str:
@@ -336,7 +336,7 @@ def iter_events(
     This is the lazy form of ``read_events``, and raises the same errors. With ``save_memory``, a segment that would
     take much memory as a whole is decoded event by event.
     """
-    expected = segments[0].from_event_id if segments else 0
+    next_event_id = segments[0].from_event_id if segments else 0
     for ref in segments:
         data = fetch(ref.content_hash)
         if content_id(data) != ref.content_hash or len(data) != ref.size_bytes:
@@ -346,15 +346,15 @@ def iter_events(
             events = decode_items(WorldEvent, data, container=EventSegment, limit=SEGMENT_LIMIT)
         else:
             events = decode(EventSegment, data, limit=SEGMENT_LIMIT).events
-        first = expected
+        first_event_id = next_event_id
         for event in events:
-            if event.event_id != expected:
-                raise _wrong_events(first)
-            expected += 1
+            if event.event_id != next_event_id:
+                raise _wrong_events(first_event_id)
+            next_event_id += 1
             yield event
-        if expected == first or expected - 1 != ref.to_event_id:
-            raise _wrong_events(first)
-        if first != ref.from_event_id:
+        if next_event_id == first_event_id or next_event_id - 1 != ref.to_event_id:
+            raise _wrong_events(first_event_id)
+        if first_event_id != ref.from_event_id:
             raise StateMismatch("a journal segment begins elsewhere", field="from_event_id", value=ref.from_event_id)
 
 

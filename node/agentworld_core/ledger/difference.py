@@ -45,20 +45,20 @@ class Difference:
 
     def __str__(self) -> str:
         cause = f"action {self.action_id} (position {self.position})" if self.action_id else "the step itself"
-        one, other = self.sides
+        first_label, second_label = self.sides
         return (
             f"the first difference is of {cause}: {self.what} {self.number}, {self.field}:"
-            f" {one} {_brief(self.stated)}, {other} {_brief(self.executed)}"
+            f" {first_label} {_truncate(self.stated)}, {second_label} {_truncate(self.executed)}"
         )
 
 
-def places_of(batch: ActionBatch) -> dict[str, int]:
+def action_positions(batch: ActionBatch) -> dict[str, int]:
     """Return a map from action id to the action's position in the batch."""
     return {action.action_id: position for position, action in enumerate(batch.actions)}
 
 
 def compare_events(
-    one: Sequence[WorldEvent], other: Sequence[WorldEvent], *, places: Mapping[str, int]
+    first_events: Sequence[WorldEvent], second_events: Sequence[WorldEvent], *, positions: Mapping[str, int]
 ) -> Difference | None:
     """Return the first difference between two sequences of events, or None if they are equal.
 
@@ -66,26 +66,28 @@ def compare_events(
     one side is missing an event, the two events at that index may belong to different actions. The earlier action is
     then the one that behaved differently.
     """
-    for first, second in zip_longest(one, other):
+    for first, second in zip_longest(first_events, second_events):
         if first == second:
             continue
-        known = second if second is not None else first
-        causes = [item.caused_by for item in (first, second) if item is not None and item.caused_by in places]
-        action_id = min(causes, key=places.__getitem__, default=known.caused_by)
-        return _difference("event", known.event_id, first, second, (action_id, places.get(action_id, -1)))
+        event = second if second is not None else first
+        causes = [item.caused_by for item in (first, second) if item is not None and item.caused_by in positions]
+        action_id = min(causes, key=positions.__getitem__, default=event.caused_by)
+        return _build_difference("event", event.event_id, first, second, (action_id, positions.get(action_id, -1)))
     return None
 
 
-def compare_receipts(one: Sequence[Receipt], other: Sequence[Receipt]) -> Difference | None:
+def compare_receipts(first_receipts: Sequence[Receipt], second_receipts: Sequence[Receipt]) -> Difference | None:
     """Return the first difference between two sequences of receipts, or None if they are equal."""
-    for position, (first, second) in enumerate(zip_longest(one, other)):
+    for position, (first, second) in enumerate(zip_longest(first_receipts, second_receipts)):
         if first != second:
-            known = second if second is not None else first
-            return _difference("receipt", position, first, second, (known.action_id, position))
+            receipt = second if second is not None else first
+            return _build_difference("receipt", position, first, second, (receipt.action_id, position))
     return None
 
 
-def earliest(event: Difference | None, receipt: Difference | None, receipts: Sequence[Receipt]) -> Difference | None:
+def earlier_difference(
+    event: Difference | None, receipt: Difference | None, receipts: Sequence[Receipt]
+) -> Difference | None:
     """Given the first differing event and the first differing receipt, return the one that occurred earlier.
 
     Either may be None. ``receipts`` are the receipts of the second result. They show whether an event without an action
@@ -93,45 +95,47 @@ def earliest(event: Difference | None, receipt: Difference | None, receipts: Seq
     """
     if event is None or receipt is None:
         return event or receipt
-    at_the_end = not event.action_id and bool(receipts) and event.number >= receipts[0].first_event_id
-    return receipt if at_the_end or receipt.position < event.position else event
+    is_after_actions = not event.action_id and bool(receipts) and event.number >= receipts[0].first_event_id
+    return receipt if is_after_actions or receipt.position < event.position else event
 
 
-def differing_segment(one: Sequence[JournalSegmentRef], other: Sequence[JournalSegmentRef]) -> int | None:
+def differing_segment(
+    first_segments: Sequence[JournalSegmentRef], second_segments: Sequence[JournalSegmentRef]
+) -> int | None:
     """Return the index of the first segment in which two journals differ, or None if they are equal.
 
     That segment contains the first differing event.
     """
-    for index, (first, second) in enumerate(zip_longest(one, other)):
+    for index, (first, second) in enumerate(zip_longest(first_segments, second_segments)):
         if first != second:
             return index
     return None
 
 
-def _difference(what: str, number: int, one: Any, other: Any, cause: tuple[str, int]) -> Difference:
-    field, says, gives = what, _NOTHING if one is None else one, _NOTHING if other is None else other
-    if one is not None and other is not None:
-        field, says, gives = _field(one, other)
+def _build_difference(what: str, number: int, first: Any, second: Any, cause: tuple[str, int]) -> Difference:
+    field, stated, executed = what, _NOTHING if first is None else first, _NOTHING if second is None else second
+    if first is not None and second is not None:
+        field, stated, executed = _first_differing_field(first, second)
     return Difference(
         what=what,
         number=number,
         field=field,
         action_id=cause[0],
         position=cause[1],
-        stated=says,
-        executed=gives,
+        stated=stated,
+        executed=executed,
     )
 
 
-def _field(one: Any, other: Any) -> tuple[str, Any, Any]:
+def _first_differing_field(first: Any, second: Any) -> tuple[str, Any, Any]:
     """Return the name and both values of the first field in which two messages of the same type differ."""
-    for field in dataclasses.fields(one):
-        says, gives = getattr(one, field.name), getattr(other, field.name)
-        if says != gives:
-            return field.name, says, gives
-    return "", one, other
+    for field in dataclasses.fields(first):
+        first_value, second_value = getattr(first, field.name), getattr(second, field.name)
+        if first_value != second_value:
+            return field.name, first_value, second_value
+    return "", first, second
 
 
-def _brief(value: object) -> str:
+def _truncate(value: object) -> str:
     text = str(value)
     return text if len(text) <= 200 else text[:200] + "…"

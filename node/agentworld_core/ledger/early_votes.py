@@ -8,7 +8,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.ledger.validate import check_alone
+from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.messages import BlockBundle, Genesis
 
 
@@ -31,7 +31,7 @@ def verify_early_votes(genesis: Genesis, bundles: Iterable[BlockBundle]) -> Earl
         if bundle.block.prev_block_hash != parent_hash:
             break
         try:
-            check_alone(bundle, genesis.directory)
+            check_standalone(bundle, genesis.directory)
         except AgentWorldError:
             break  # The block belongs to a later epoch, or is forged. Either way it proves nothing here.
         voters = {vote.validator_id for vote in bundle.certificate.votes}

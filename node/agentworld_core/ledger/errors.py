@@ -6,12 +6,12 @@ from agentworld_core.errors import StateMismatch
 from agentworld_core.messages import DirectoryChange, JournalSegmentRef, WorldHeadAnnounce
 
 
-def shown(value: object) -> object:
+def format_field(value: object) -> object:
     """Return the value of a block field in a form that is readable in an error message."""
     if value is None:
         return "nothing"
     if isinstance(value, tuple):
-        return ", ".join(str(shown(item)) for item in value) or "nothing"
+        return ", ".join(str(format_field(item)) for item in value) or "nothing"
     if isinstance(value, JournalSegmentRef):
         return f"segment {value.content_hash}"
     if isinstance(value, DirectoryChange):
@@ -29,8 +29,8 @@ class ExecutionMismatch(StateMismatch):
     code = "execution_mismatch"
 
     def __init__(self, height: int, field: str, *, stated: object, executed: object):
-        says = f"height {height}: execution gives {shown(executed)}"
-        super().__init__(says, field=f"block.{field}", value=shown(stated))
+        detail = f"height {height}: execution gives {format_field(executed)}"
+        super().__init__(detail, field=f"block.{field}", value=format_field(stated))
         self.height = height
 
 
@@ -49,8 +49,8 @@ class HeadConflict(StateMismatch):
     code = "head_conflict"
 
     def __init__(self, head: WorldHeadAnnounce, *, known_hash: str):
-        says = f"height {head.height} is certified twice: {known_hash} and {head.block_hash}"
+        detail = f"height {head.height} is certified twice: {known_hash} and {head.block_hash}"
         remedy = "`agentworld evidence list` says who has signed both"
-        super().__init__(says, field="block_hash", value=head.block_hash, remedy=remedy)
+        super().__init__(detail, field="block_hash", value=head.block_hash, remedy=remedy)
         self.head = head
         self.known_hash = known_hash

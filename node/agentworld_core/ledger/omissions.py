@@ -52,8 +52,8 @@ def describe_omission(omission: Omission, proposer_id: str) -> str:
     """Return a message that explains why a proposer left out an action or beat, naming the module and validator."""
     subject = "the beat is postponed" if omission.action_id is None else "the action was set aside"
     cause = f"took longer than {TIMEOUT_MS // 1000} s" if omission.timed_out else "raised an internal error"
-    place = "" if omission.module_id is None else f" in module {omission.module_id}"
-    return f"{subject}: it {cause}{place} on validator {proposer_id}"
+    location = "" if omission.module_id is None else f" in module {omission.module_id}"
+    return f"{subject}: it {cause}{location} on validator {proposer_id}"
 
 
 def remedy_for(omission: Omission, proposer_id: str) -> str:

@@ -35,11 +35,11 @@ from agentworld_core.ledger.chain import (
     ChainState,
     Journal,
     ScheduledDirectory,
-    change_of,
+    directory_change_of,
     plan_directory_change,
-    renewed,
+    with_rekey,
 )
-from agentworld_core.ledger.errors import ExecutionMismatch, shown
+from agentworld_core.ledger.errors import ExecutionMismatch, format_field
 from agentworld_core.membership.directory import directory_hash, key_in_directory
 from agentworld_core.messages import (
     ActionBatch,
@@ -74,7 +74,7 @@ def check_block(
     execution gave a different result. If ``early`` is a speculative execution of the same inputs, the batch is not
     executed again.
     """
-    _check_place(chain, block)
+    _check_follows_head(chain, block)
     _check_inputs(chain, block, batch, verified)
     execution = None if early is None else early.for_block(chain, block, batch)
     if execution is None:
@@ -89,9 +89,9 @@ def replay_bundle(chain: ChainState, bundle: BlockBundle, *, verified: Verified 
     Raises an AgentWorldError if the block or its certificate is invalid.
     """
     block, certificate = bundle.block, bundle.certificate
-    chain = renewed(chain, bundle.batch.directory)
-    _check_place(chain, block)
-    with _naming(block.height, "certificate"):
+    chain = with_rekey(chain, bundle.batch.directory)
+    _check_follows_head(chain, block)
+    with _error_context(block.height, "certificate"):
         check_committed(block, certificate, chain.directory_at(block.height))
     return check_block(chain, block, bundle.batch, verified=verified)
 
@@ -103,23 +103,23 @@ def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
     one is invalid. For the state and event roots it trusts the quorum that voted for the block.
     """
     block = bundle.block
-    chain = renewed(chain, bundle.batch.directory)
-    _check_place(chain, block)
-    with _naming(block.height, "certificate"):
+    chain = with_rekey(chain, bundle.batch.directory)
+    _check_follows_head(chain, block)
+    with _error_context(block.height, "certificate"):
         check_committed(block, bundle.certificate, chain.directory_at(block.height))
     scheduled = _check_inputs(chain, block, bundle.batch, None)
     has_snapshot = block.height % chain.parameters.snapshot_interval == 0
     for field, stated, expected in (
         ("journal_ref", block.journal_ref, content_id(encode(Journal(segments=block.segments)))),
-        ("directory_change", block.directory_change, None if scheduled is None else change_of(scheduled)),
+        ("directory_change", block.directory_change, None if scheduled is None else directory_change_of(scheduled)),
     ):
         if stated != expected:
-            says = f"height {block.height}: must be {shown(expected)}"
-            raise StateMismatch(says, field=f"block.{field}", value=shown(stated))
+            detail = f"height {block.height}: must be {format_field(expected)}"
+            raise StateMismatch(detail, field=f"block.{field}", value=format_field(stated))
     if (block.snapshot_ref is not None) is not has_snapshot:
         interval = chain.parameters.snapshot_interval
-        says = f"height {block.height}: snapshots are at the multiples of {interval}, all of them"
-        raise StateMismatch(says, field="block.snapshot_ref", value=shown(block.snapshot_ref))
+        detail = f"height {block.height}: snapshots are at the multiples of {interval}, all of them"
+        raise StateMismatch(detail, field="block.snapshot_ref", value=format_field(block.snapshot_ref))
     return ChainLinks(
         world_id=chain.world_id,
         genesis_hash=chain.genesis_hash,
@@ -133,7 +133,7 @@ def check_links(chain: ChainLinks, bundle: BlockBundle) -> ChainLinks:
     )
 
 
-def check_alone(bundle: BlockBundle, directory: Directory) -> None:
+def check_standalone(bundle: BlockBundle, directory: Directory) -> None:
     """Verify that a quorum of the directory committed a block and its batch, without needing any earlier block.
 
     That this membership directory was active at the block's height is taken from the block itself, which the quorum has
@@ -146,7 +146,7 @@ def check_alone(bundle: BlockBundle, directory: Directory) -> None:
     ):
         if stated != expected:
             raise StateMismatch(f"height {block.height}: must be {expected}", field=f"block.{field}", value=stated)
-    with _naming(block.height, "certificate"):
+    with _error_context(block.height, "certificate"):
         check_committed(block, bundle.certificate, directory)
     _check_batch_fields(block, bundle.batch)
 
@@ -162,8 +162,8 @@ def check_committed(block: WorldBlock, certificate: CommitCertificate, directory
         raise HashMismatch(f"the block is {expected}", field="block_hash", value=certificate.block_hash)
     # A block keeps its round when it is proposed again as the valid value, so it may be decided in a later one.
     if round_of(certificate) < round_of(block):
-        says = f"the block was made in round ({block.term}, {block.attempt})"
-        raise StateMismatch(says, field="attempt", value=certificate.attempt)
+        detail = f"the block was made in round ({block.term}, {block.attempt})"
+        raise StateMismatch(detail, field="attempt", value=certificate.attempt)
     check_certificate(certificate, directory)
 
 
@@ -176,17 +176,17 @@ def _check_inputs(
     """
     _check_batch_fields(block, batch)
     directory = chain.directory_at(block.height)
-    with _naming(block.height, "block"):
-        verify(block, _proposers_key(directory, block))
-    with _naming(block.height, "batch"):
-        verify(batch, _proposers_key(directory, batch))
-        with _naming(None, "directory"):
+    with _error_context(block.height, "block"):
+        verify(block, _proposer_key(directory, block))
+    with _error_context(block.height, "batch"):
+        verify(batch, _proposer_key(directory, batch))
+        with _error_context(None, "directory"):
             scheduled = plan_directory_change(chain, batch.directory, time_ms=block.timestamp_ms)
         check_actions(batch, chain.parameters, verified)
     return scheduled
 
 
-def _proposers_key(directory: Directory, signed: WorldBlock | ActionBatch) -> bytes:
+def _proposer_key(directory: Directory, signed: WorldBlock | ActionBatch) -> bytes:
     try:
         return key_in_directory(directory, signed.proposer_id, signed.key_id).public_key
     except AgentWorldError as error:
@@ -194,28 +194,28 @@ def _proposers_key(directory: Directory, signed: WorldBlock | ActionBatch) -> by
         raise
 
 
-def _check_place(chain: ChainLinks, block: WorldBlock) -> None:
+def _check_follows_head(chain: ChainLinks, block: WorldBlock) -> None:
     """Raise an AgentWorldError unless the block directly follows the chain's head and names the active directory."""
     if block.world_id != chain.world_id:
         raise WrongWorld("is another world", field="block.world_id", value=block.world_id)
     if block.height != chain.next_height:
         raise StateMismatch(f"the next height is {chain.next_height}", field="block.height", value=block.height)
-    governing = chain.scheduled_at(block.height)
+    active = chain.scheduled_at(block.height)
     for field, stated, expected in (
         ("prev_block_hash", block.prev_block_hash, chain.block_hash),
         ("prev_state_root", block.prev_state_root, chain.state_root),
-        ("directory_epoch", block.directory_epoch, governing.directory.epoch),
-        ("directory_hash", block.directory_hash, governing.directory_hash),
+        ("directory_epoch", block.directory_epoch, active.directory.epoch),
+        ("directory_hash", block.directory_hash, active.directory_hash),
     ):
         if stated != expected:
             raise StateMismatch(f"height {block.height}: must be {expected}", field=f"block.{field}", value=stated)
     # Fencing: block terms never decrease, so a previous sequencer cannot add a block with its old term.
     if block.term < chain.term or (chain.parameters.leaseless and block.term != 0):
-        says = "a world without lease has term 0" if chain.parameters.leaseless else f"must be at least {chain.term}"
-        raise StateMismatch(f"height {block.height}: {says}", field="block.term", value=block.term)
+        detail = "a world without lease has term 0" if chain.parameters.leaseless else f"must be at least {chain.term}"
+        raise StateMismatch(f"height {block.height}: {detail}", field="block.term", value=block.term)
     if block.timestamp_ms < chain.time_ms:
-        says = f"height {block.height}: must be at least {chain.time_ms}, the time of the block before"
-        raise StateMismatch(says, field="block.timestamp_ms", value=block.timestamp_ms)
+        detail = f"height {block.height}: must be at least {chain.time_ms}, the time of the block before"
+        raise StateMismatch(detail, field="block.timestamp_ms", value=block.timestamp_ms)
 
 
 def _check_batch_fields(block: WorldBlock, batch: ActionBatch) -> None:
@@ -223,12 +223,12 @@ def _check_batch_fields(block: WorldBlock, batch: ActionBatch) -> None:
     for field in ("world_id", "height", "term", "proposer_id"):
         stated, expected = getattr(batch, field), getattr(block, field)
         if stated != expected:
-            says = f"height {block.height}: the block says {expected}"
-            raise StateMismatch(says, field=f"batch.{field}", value=stated)
-    found = action_root_of(batch)
-    if found != block.action_root:
-        says = f"height {block.height}: the batch hashes to {found}"
-        raise HashMismatch(says, field="block.action_root", value=block.action_root)
+            detail = f"height {block.height}: the block says {expected}"
+            raise StateMismatch(detail, field=f"batch.{field}", value=stated)
+    actual_root = action_root_of(batch)
+    if actual_root != block.action_root:
+        detail = f"height {block.height}: the batch hashes to {actual_root}"
+        raise HashMismatch(detail, field="block.action_root", value=block.action_root)
 
 
 def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified | None) -> None:
@@ -238,25 +238,25 @@ def check_actions(batch: ActionBatch, parameters: Parameters, verified: Verified
     a batch is the total size of its encoded actions, as in ``ordering.mempool``.
     """
     if len(batch.actions) > parameters.max_batch_actions:
-        says = f"{len(batch.actions)} actions exceed the limit of {parameters.max_batch_actions}"
-        raise TooLarge(says, field="actions")
+        detail = f"{len(batch.actions)} actions exceed the limit of {parameters.max_batch_actions}"
+        raise TooLarge(detail, field="actions")
     size = sum([len(encode(action)) for action in batch.actions])
     if size > parameters.max_batch_bytes:
-        says = f"{size} bytes of actions exceed the limit of {parameters.max_batch_bytes}"
-        raise TooLarge(says, field="actions")
+        detail = f"{size} bytes of actions exceed the limit of {parameters.max_batch_bytes}"
+        raise TooLarge(detail, field="actions")
     envelope_ids = [envelope_id(action) for action in batch.actions]
     if batch.batch_id != content_id(encode_value(list(envelope_ids))):
         raise HashMismatch("is not the id of the ordered actions", field="batch_id", value=batch.batch_id)
-    right = {signed_id for signed_id in envelope_ids if verified is not None and verified(signed_id)}
-    right.update(verify_envelopes_natively(batch.actions, batch.world_id, right))
-    seen: dict[str, int] = {}
+    valid_ids = {signed_id for signed_id in envelope_ids if verified is not None and verified(signed_id)}
+    valid_ids.update(verify_envelopes_natively(batch.actions, batch.world_id, valid_ids))
+    first_index: dict[str, int] = {}
     for index, (action, signed_id) in enumerate(zip(batch.actions, envelope_ids, strict=True)):
-        if seen.setdefault(action.action_id, index) != index:
+        if first_index.setdefault(action.action_id, index) != index:
             raise InvalidField("is in the batch twice", field=f"actions[{index}].action_id", value=action.action_id)
         if action.world_id != batch.world_id:
             raise WrongWorld("is another world", field=f"actions[{index}].world_id", value=action.world_id)
-        if signed_id not in right:
-            with _naming(None, f"actions[{index}]"):
+        if signed_id not in valid_ids:
+            with _error_context(None, f"actions[{index}]"):
                 check_envelope(action, batch.world_id)
 
 
@@ -266,18 +266,18 @@ def _compare(block: WorldBlock, executed: WorldBlock) -> None:
         return
     stated = unsigned(block)
     for field in dataclasses.fields(WorldBlock):
-        one, other = getattr(stated, field.name), getattr(executed, field.name)
-        if one != other:
-            raise ExecutionMismatch(block.height, field.name, stated=one, executed=other)
+        stated_value, executed_value = getattr(stated, field.name), getattr(executed, field.name)
+        if stated_value != executed_value:
+            raise ExecutionMismatch(block.height, field.name, stated=stated_value, executed=executed_value)
 
 
 @contextmanager
-def _naming(height: int | None, place: str) -> Iterator[None]:
+def _error_context(height: int | None, field_prefix: str) -> Iterator[None]:
     """Prefix the field of any AgentWorldError raised inside with ``field_prefix``, and its message with the height."""
     try:
         yield
     except AgentWorldError as error:
-        error.field = place if error.field in (None, place) else f"{place}.{error.field}"
+        error.field = field_prefix if error.field in (None, field_prefix) else f"{field_prefix}.{error.field}"
         if height is not None:
             error.message = f"height {height}: {error.message}"
         raise

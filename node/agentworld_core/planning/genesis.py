@@ -10,7 +10,7 @@ from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, WrongWorld
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.fork_state import FirstState, taken_over
+from agentworld_core.ledger.fork_state import FirstState, import_fork_state
 from agentworld_core.ledger.genesis import check_genesis, genesis_hash, inherited_state
 from agentworld_core.manifests.fields import InvalidManifest, read
 from agentworld_core.manifests.resources import World
@@ -261,7 +261,7 @@ def _state(
         return b"", None
     source, key = _place(read(ArtifactSpec, genesis.state), _STATE, config_maps, sources)
     try:
-        return source.files[key], taken_over(decode(FirstState, source.files[key], limit=GENESIS_LIMIT))
+        return source.files[key], import_fork_state(decode(FirstState, source.files[key], limit=GENESIS_LIMIT))
     except AgentWorldError as error:
         raise InvalidField(
             f"holds no state that a world can begin with: {error}",

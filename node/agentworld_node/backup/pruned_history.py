@@ -20,7 +20,7 @@ from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotAvailable, NotFound, StateMismatch, TooLarge
-from agentworld_core.ledger.validate import check_alone
+from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.manifests.world_spec import ObjectStoreSpec
 from agentworld_core.messages import BlockBundle
 from agentworld_node.backup.reader import BucketReader
@@ -141,7 +141,7 @@ class PrunedHistory:
         for height, bundle in enumerate(bundles, start):
             if bundle.block.height != height:
                 raise StateMismatch(f"the block index lists block {bundle.block.height} in its place")
-            check_alone(bundle, self.ledger.directory_at(height))
+            check_standalone(bundle, self.ledger.directory_at(height))
 
     def _record_damage(self, height: int, cause: AgentWorldError) -> BucketUnavailable:
         detail = f"{cause.field}: {cause.message}" if cause.field else cause.message

@@ -15,7 +15,7 @@ import typer
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.fork_state import first_state
+from agentworld_core.ledger.fork_state import embedded_state
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft
@@ -94,7 +94,7 @@ def print_risks(directory: Directory) -> None:
 def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
     """Return the initial state and the modules of a genesis, each as a label and a description."""
     content = []
-    if (state := first_state(genesis)) is not None:
+    if (state := embedded_state(genesis)) is not None:
         origin = f"{state.world_id} at height {state.height}"
         content.append(("state", f"root {state.state_root}, said to be that of {origin} (unverified)"))
     for module in split_modules(genesis.modules)[0]:

@@ -31,7 +31,7 @@ from agentworld_core.errors import (
     Unsupported,
 )
 from agentworld_core.ledger.block import Execution
-from agentworld_core.ledger.chain import ChainLinks, ChainState, iter_events, renewed, without_state
+from agentworld_core.ledger.chain import ChainLinks, ChainState, iter_events, with_rekey, without_state
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ledger.validate import Verified, replay_bundle
@@ -209,7 +209,7 @@ class Ledger:
         self.chain = self._renewed(self.chain)
 
     def _renewed(self, chain: ChainState) -> ChainState:
-        return renewed(chain, self._renewal[1]) if self._renewal and chain.height == self._renewal[0] else chain
+        return with_rekey(chain, self._renewal[1]) if self._renewal and chain.height == self._renewal[0] else chain
 
     @property
     def height(self) -> int:
@@ -714,7 +714,7 @@ class Ledger:
             if height != self.chain.height + 1:
                 raise StateMismatch("is not the next height", field="height", value=height)
             if execution is None or execution.chain.block_hash != self.chain.block_hash:
-                chain = renewed(self.chain, bundle.batch.directory)
+                chain = with_rekey(self.chain, bundle.batch.directory)
                 if chain is not self.chain and self.is_replaced_by(chain.directories[-1].directory, height):
                     # It would let governance make a second history of a world whose validators are there.
                     says = "replaces validators that have lost their keys, and this one has not"

@@ -35,7 +35,7 @@ from agentworld_core.errors import (
 from agentworld_core.ids import protocol
 from agentworld_core.ledger.block import block_hash_of, load_manifest
 from agentworld_core.ledger.chain import iter_events
-from agentworld_core.ledger.validate import check_alone
+from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.messages import (
     BlockBundle,
     Blocks,
@@ -231,7 +231,7 @@ class History:
         if [item.block.height for item in bundles] != list(range(start, start + len(bundles))) or len(bundles) > count:
             raise StateMismatch("are not the blocks that were asked for", field="height", value=start)
         for bundle in bundles:
-            check_alone(bundle, self.ledger.directory_at(bundle.block.height))
+            check_standalone(bundle, self.ledger.directory_at(bundle.block.height))
         return bundles
 
     # For the node itself

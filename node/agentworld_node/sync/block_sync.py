@@ -22,7 +22,7 @@ from agentworld_core.ids import protocol, topic
 from agentworld_core.ledger.block import Execution
 from agentworld_core.ledger.errors import HeadConflict
 from agentworld_core.ledger.genesis import check_head
-from agentworld_core.ledger.validate import check_alone
+from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.messages import (
     BlockBundle,
     Blocks,
@@ -376,7 +376,7 @@ class Synchronizer:
         execution = await self.execution_of(bundle.block)
         if execution is None or bundle.block.height != height:
             return None
-        await asyncio.to_thread(check_alone, bundle, self.ledger.directory_at(height))
+        await asyncio.to_thread(check_standalone, bundle, self.ledger.directory_at(height))
         return execution
 
     async def _serve_blocks(self, _peer_id: str, payload: bytes) -> bytes:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
-from agentworld_core.ledger.block import Fetch, block_hash_of, load_manifest, restore
+from agentworld_core.ledger.block import Fetch, block_hash_of, load_manifest, restore_snapshot
 from agentworld_core.ledger.genesis import genesis_state
 from agentworld_core.messages import WorldBlock, WorldEvent
 from agentworld_core.world.kernel import replay_events
@@ -201,7 +201,7 @@ class PastStates:
 
 
 def _restore(block: WorldBlock, fetch: Fetch) -> Moment:
-    tree = restore(load_manifest(str(block.snapshot_ref), fetch), fetch)
+    tree = restore_snapshot(load_manifest(str(block.snapshot_ref), fetch), fetch)
     if tree.root != block.state_root:
         raise HashMismatch(f"the snapshot has {tree.root}", field="block.state_root", value=block.state_root)
     return Moment(block.height, block_hash_of(block), tree.root, tree)

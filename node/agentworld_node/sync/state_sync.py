@@ -24,7 +24,7 @@ from agentworld_core.ids import protocol
 from agentworld_core.ledger.block import load_manifest
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_snapshot
-from agentworld_core.ledger.validate import check_alone, check_links
+from agentworld_core.ledger.validate import check_links, check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock
 from agentworld_core.world.modules.loading import warm_up
@@ -153,7 +153,7 @@ class SnapshotStart:
         directories = await self.directories(offer.directories)
         if not 1 <= block.directory_epoch <= len(directories):
             raise StateMismatch("is not among the directories", field="directory_epoch", value=block.directory_epoch)
-        await asyncio.to_thread(check_alone, offer.bundle, directories[block.directory_epoch - 1])
+        await asyncio.to_thread(check_standalone, offer.bundle, directories[block.directory_epoch - 1])
         if block.snapshot_ref is None:
             raise StateMismatch("the block has no snapshot", field="snapshot_ref", value=block.height)
         return offer.bundle, directories

@@ -12,7 +12,7 @@ from agentworld_core.consensus.schedule import SEQUENCER_ATTEMPTS
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.genesis import chain_from_genesis
-from agentworld_core.ledger.validate import check_alone, replay_bundle
+from agentworld_core.ledger.validate import check_standalone, replay_bundle
 from agentworld_core.messages import Proposal, Vote
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.sync.block_sync import SMALL_LAG
@@ -188,7 +188,7 @@ def _check_ledger(world: World, machine: Machine) -> None:
         if bundle is None or content_id(encode(bundle.block)) != known:
             raise Violation("AGREEMENT", f"{machine.name} has {ledger.block_hash(height)} at {height}, others {known}")
         try:
-            check_alone(bundle, ledger.directory_at(height))
+            check_standalone(bundle, ledger.directory_at(height))
         except AgentWorldError as error:
             raise Violation(
                 "CERTIFICATE", f"{machine.name} has a block {height} that does not verify: {error}"

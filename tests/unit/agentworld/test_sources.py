@@ -108,8 +108,8 @@ def test_a_future_that_differs_in_more_than_keys_is_found_out(archive, tmp_path,
     other = World(COUNTER, name="aurora")
     for _ in range(4):
         other.step()
-    tree = worlds.taken_over(real).update({b"modstate/counter": None})
-    forged = worlds.state_of(dataclasses.replace(other._chain.state, tree=tree, state_root=tree.root))
+    tree = worlds.import_fork_state(real).update({b"modstate/counter": None})
+    forged = worlds.export_fork_state(dataclasses.replace(other._chain.state, tree=tree, state_root=tree.root))
     monkeypatch.setattr(
         worlds, "read_state", lambda *_, **__: dataclasses.replace(forged, genesis_hash=real.genesis_hash)
     )

@@ -21,7 +21,7 @@ from agentworld_client.agent_keys import kept
 from agentworld_client.keys import generate, load, save
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField, NotFound
-from agentworld_core.ledger.fork_state import state_of
+from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.messages import pieces_of
 from agentworld_core.signing import Ed25519Signer
@@ -145,7 +145,7 @@ def test_an_agent_that_came_along_from_an_earlier_world_has_its_key(
         ada,
         parameters=before.parameters,
         created_at_ms=1,
-        modules=pieces_of(encode(state_of(chain.state))),
+        modules=pieces_of(encode(export_fork_state(chain.state))),
     )
     kept("bob", before)  # is not the one who is registered
     assert kept("ada", after).key_id == ada.key_id == kept("ada", after).key_id

@@ -21,7 +21,7 @@ from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import load_manifest, restore
+from agentworld_core.ledger.block import load_manifest, restore_snapshot
 from agentworld_core.ledger.chain import read_events
 from agentworld_core.messages import ActionEnvelope, EventSegment, JournalSegmentRef, StateChunkRef
 from agentworld_core.signing import Ed25519Signer
@@ -196,13 +196,13 @@ def _ledger(world: SmallWorld) -> list[Decoder]:
 
     def take_chunk(data: bytes) -> bytes:
         ref = StateChunkRef(manifest.chunks[0].first_key, content_id(data), len(data))
-        tree = restore(dataclasses.replace(manifest, chunks=(ref,)), lambda _: data)
+        tree = restore_snapshot(dataclasses.replace(manifest, chunks=(ref,)), lambda _: data)
         assert tree.root == manifest.state_root
         return chunk
 
     def take_manifest(data: bytes) -> bytes:
         found = load_manifest(content_id(data), lambda _: data)
-        only_typed_errors(lambda: restore(found, lambda name: execution.blobs.get(name, b"")))
+        only_typed_errors(lambda: restore_snapshot(found, lambda name: execution.blobs.get(name, b"")))
         return encode(found)
 
     def take_segment(data: bytes) -> bytes:

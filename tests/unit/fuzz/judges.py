@@ -8,7 +8,7 @@ from typing import Any
 from agentworld_client.json_format import document
 from agentworld_core.consensus.certificates import check_certificate, verify_proposal, verify_vote
 from agentworld_core.consensus.equivocation import check_equivocation
-from agentworld_core.ledger.fork_state import FirstState, taken_over
+from agentworld_core.ledger.fork_state import FirstState, import_fork_state
 from agentworld_core.ledger.genesis import chain_from_genesis, check_head
 from agentworld_core.ledger.validate import check_block
 from agentworld_core.membership.directory import check_first_directory, check_next_directory
@@ -47,7 +47,7 @@ def judges(world: SmallWorld) -> dict[type[Any], Callable[[Any], object]]:
         CommitCertificate: lambda certificate: check_certificate(certificate, directory),
         Directory: judge_directory,
         Equivocation: lambda evidence: check_equivocation(evidence, directory),
-        FirstState: taken_over,
+        FirstState: import_fork_state,
         Genesis: chain_from_genesis,
         ProposalBody: lambda body: verify_proposal(directory, body),
         Revocation: lambda statement: check_revocation(statement, directory),

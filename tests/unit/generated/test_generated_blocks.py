@@ -20,7 +20,7 @@ from agentworld_client.events import index_of
 from agentworld_client.json_format import events_document
 from agentworld_core import native
 from agentworld_core.codec import decode, encode
-from agentworld_core.ledger.block import block_hash_of, build_snapshot, restore
+from agentworld_core.ledger.block import block_hash_of, build_snapshot, restore_snapshot
 from agentworld_core.ledger.chain import governance_of, read_events
 from agentworld_core.ledger.validate import replay_bundle
 from agentworld_core.messages import BlockBundle, Receipt
@@ -121,7 +121,7 @@ def check_restored_validator(block: GeneratedBlock) -> None:
 
 def restored(tree: Tree) -> Tree:
     snapshot = build_snapshot(tree, world_id=WORLD, height=0, since=Tree.empty())
-    return restore(snapshot.manifest, snapshot.blobs.__getitem__)
+    return restore_snapshot(snapshot.manifest, snapshot.blobs.__getitem__)
 
 
 def check_state_size(block: GeneratedBlock, reached: Counter[str]) -> None:

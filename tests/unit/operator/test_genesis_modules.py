@@ -10,7 +10,7 @@ import pytest
 from agentworld.world import World
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.fork_state import first_state, state_of
+from agentworld_core.ledger.fork_state import embedded_state, export_fork_state
 from agentworld_core.messages import genesis_module
 from tests.unit.operator.harness import Harness
 
@@ -152,15 +152,15 @@ async def test_a_world_goes_on_from_another_one_whose_state_is_in_a_config_map()
     harness.apply("World", "aurora", validators={"replicas": 1}, genesis={"state": state})
     world = World(name="aurora")
     world.agent("ada")
-    put(harness, past(encode(state_of(world._chain.state))))
+    put(harness, past(encode(export_fork_state(world._chain.state))))
     await harness.once()
     assert "would count in both" in harness.message("World", "aurora", "Ready")
-    first = state_of(world.fork("atlantis")._chain.state)
+    first = export_fork_state(world.fork("atlantis")._chain.state)
     put(harness, past(encode(first)))
     await harness.settle()
     assert harness.world["phase"] == "Ready"
     assert harness.nodes.document is not None
-    assert first_state(harness.nodes.document) == first
+    assert embedded_state(harness.nodes.document) == first
     assert harness.condition("World", "aurora", "FieldsEffective") == ("True", "AsExpected")
 
 

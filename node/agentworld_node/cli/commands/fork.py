@@ -18,7 +18,7 @@ from agentworld_core.codec import Value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.chain import ChainState
-from agentworld_core.ledger.fork_state import state_of
+from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_core.world.modules.genesis_modules import with_new_version
 from agentworld_core.world.modules.module_table import open_table
@@ -92,7 +92,7 @@ async def fork(
                 raise InvalidField(says, field="--as", value=name, remedy="choose a name of its own")
             with progress_bar("reading the journals") as advance:
                 chain = await chain_at(place, genesis, height, progress=advance)
-        first = state_of(chain)
+        first = export_fork_state(chain)
         versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
         new = [(manifest, code) for manifest, code in versions if manifest is not None]
         spec: dict[str, Any] = genesis_spec(first, [manifest for manifest, _ in new])

@@ -16,7 +16,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import StateChunk, action_root_of
 from agentworld_core.ledger.chain import ChainState, Journal, event_root_of, read_events, receipts_blob, segment_events
-from agentworld_core.ledger.difference import Difference, compare_events, compare_receipts, earliest
+from agentworld_core.ledger.difference import Difference, compare_events, compare_receipts, earlier_difference
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_snapshot
 from agentworld_core.ledger.validate import check_links, replay_bundle
@@ -142,8 +142,8 @@ def others(items: Sequence[Any], field: str) -> list[tuple[int, tuple[Any, ...]]
 def first_difference(events: Sequence[WorldEvent], receipts: Sequence[Receipt]) -> Difference | None:
     """Where a result departs from the execution."""
     places = {receipt.action_id: receipt.position for receipt in EXECUTION.receipts}
-    event = compare_events(events, EXECUTION.events, places=places)
-    return earliest(event, compare_receipts(receipts, EXECUTION.receipts), EXECUTION.receipts)
+    event = compare_events(events, EXECUTION.events, positions=places)
+    return earlier_difference(event, compare_receipts(receipts, EXECUTION.receipts), EXECUTION.receipts)
 
 
 class TestWhatTheQuorumClaims:

@@ -13,7 +13,7 @@ from agentworld_core.codec import Value, decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import StateChunk
-from agentworld_core.ledger.fork_state import MAX_STATE_BYTES, FirstState, first_state, state_of
+from agentworld_core.ledger.fork_state import MAX_STATE_BYTES, FirstState, embedded_state, export_fork_state
 from agentworld_core.ledger.genesis import chain_from_genesis, check_genesis, genesis_hash, genesis_state
 from agentworld_core.ledger.solo import solo_block, solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
@@ -87,7 +87,7 @@ def chain() -> Chain:
 
 
 def test_people_and_things_come_along_and_membership_does_not(chain: Chain) -> None:
-    genesis = another(state_of(chain.state))
+    genesis = another(export_fork_state(chain.state))
     state, before = genesis_state(genesis), chain.state.tree
     changed = {key for key, value in {**dict(before.items()), **dict(state.items())}.items()} - {
         key for key, value in state.items() if before.get(key) == value
@@ -100,7 +100,7 @@ def test_people_and_things_come_along_and_membership_does_not(chain: Chain) -> N
 
 
 def test_only_its_own_first_directory_is_known(chain: Chain) -> None:
-    state = genesis_state(another(state_of(chain.state)))
+    state = genesis_state(another(export_fork_state(chain.state)))
     assert [key for key, _ in state.items(b"directory/")] == [DirectoryRecord.key(1)]
     assert DirectoryRecord.read(state, 1) != DirectoryRecord.read(chain.state.tree, 1)
 
@@ -112,7 +112,7 @@ def test_agents_act_on_with_their_keys_and_who_governs_may_take_the_names_of_tho
         action("bob", "agent.move", {"to": [5, 5]}, 9, world=world, key="thief"),
         action("boss", "agent.register", {"position": [0, 0]}, 1, world=world, key="new-gov"),
     ]
-    after, (execution,) = do(another(state_of(chain.state)), actions)
+    after, (execution,) = do(another(export_fork_state(chain.state)), actions)
     assert [receipt.code for receipt in execution.receipts] == ["", "unauthorized", ""]
     ada = AgentRecord.read(after.tree, "ada")
     assert ada is not None
@@ -120,16 +120,16 @@ def test_agents_act_on_with_their_keys_and_who_governs_may_take_the_names_of_tho
 
 
 def test_what_agents_sign_counts_in_one_of_the_worlds(chain: Chain) -> None:
-    first = state_of(chain.state)
+    first = export_fork_state(chain.state)
     with pytest.raises(InvalidField, match="would count in both") as caught:
         check_genesis(another(first, name="aurora"))
     assert caught.value.field == "world_id"
 
 
 def test_a_world_can_begin_with_one_that_began_so(chain: Chain) -> None:
-    after, _ = do(another(state_of(chain.state)), [], [])
-    third = another(state_of(after), name="third")
-    earlier = first_state(third)
+    after, _ = do(another(export_fork_state(chain.state)), [], [])
+    third = another(export_fork_state(after), name="third")
+    earlier = embedded_state(third)
     assert earlier is not None
     assert (earlier.world_id, earlier.height, earlier.state_root) == ("other", 2, after.state_root)
     assert genesis_state(third).get(b"object/lamp") == chain.state.tree.get(b"object/lamp")
@@ -137,7 +137,7 @@ def test_a_world_can_begin_with_one_that_began_so(chain: Chain) -> None:
 
 def test_a_module_goes_on_with_its_state_and_another_version_takes_its_place() -> None:
     chain = module_world()
-    first, moved = state_of(chain.state), [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
+    first, moved = export_fork_state(chain.state), [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
     same, _ = do(another(first), moved, sandbox=a_sandbox())
     assert ModuleStateRecord.read(same.tree, "counter") == ModuleStateRecord(b"4")
 
@@ -153,20 +153,20 @@ def test_a_module_goes_on_with_its_state_and_another_version_takes_its_place() -
 
 def test_a_world_without_modules_can_get_some(chain: Chain) -> None:
     moved = [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
-    after, _ = do(another(state_of(chain.state), genesis_module(document(), CODE)), moved, sandbox=a_sandbox())
+    after, _ = do(another(export_fork_state(chain.state), genesis_module(document(), CODE)), moved, sandbox=a_sandbox())
     assert ModuleStateRecord.read(after.tree, "counter") == ModuleStateRecord(b"1")
 
 
 def test_a_fork_inherits_the_state_limit_unless_its_genesis_sets_one(chain: Chain) -> None:
-    limited = chain_from_genesis(another(state_of(chain.state), max_state_bytes=MIN_STATE_LIMIT))
-    first = state_of(limited)
+    limited = chain_from_genesis(another(export_fork_state(chain.state), max_state_bytes=MIN_STATE_LIMIT))
+    first = export_fork_state(limited)
     for fields, limit in (({}, MIN_STATE_LIMIT), ({"rules": 3}, MIN_STATE_LIMIT), ({"max_state_bytes": 2**30}, 2**30)):
         assert state_limit(genesis_state(another(first, name="third", **fields))) == limit
 
 
 def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", 100)
-    tree = genesis_state(another(state_of(chain.state)))
+    tree = genesis_state(another(export_fork_state(chain.state)))
     assert state_limit(tree) > capacity.state_size(tree) > 100
 
 
@@ -176,13 +176,13 @@ def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.M
 )
 def test_a_genesis_with_an_invalid_state_limit_is_refused(chain: Chain, rules: int, limit: int) -> None:
     with pytest.raises(InvalidField, match=r"parameters\.max_state_bytes"):
-        check_genesis(another(state_of(chain.state), rules=rules, max_state_bytes=limit))
+        check_genesis(another(export_fork_state(chain.state), rules=rules, max_state_bytes=limit))
 
 
 def holding(chain: Chain, *records: tuple[Record, str | int]) -> FirstState:
     """The state of a chain as if these records were in it, too."""
     tree = chain.state.tree.update({record.key(name): record.encode() for record, name in records})
-    return state_of(dataclasses.replace(chain.state, tree=tree, state_root=tree.root))
+    return export_fork_state(dataclasses.replace(chain.state, tree=tree, state_root=tree.root))
 
 
 def test_capabilities_last_as_many_blocks_more_and_only_governance_signs_receipts(chain: Chain) -> None:
@@ -218,7 +218,7 @@ def test_beats_are_counted_on(chain: Chain) -> None:
 
 def test_a_world_may_go_on_by_the_rules_of_the_first_release() -> None:
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=0)))
-    first = state_of(chain.state)
+    first = export_fork_state(chain.state)
     assert RulesRecord.read(genesis_state(another(first, rules=FORK_VERSION))) is None
     with pytest.raises(InvalidField, match="rules 0 has no beats"):
         check_genesis(another(first, rules=FORK_VERSION, beat_ms=1_000))
@@ -236,8 +236,8 @@ def test_a_world_that_begins_with_the_state_of_an_older_one_has_the_newest_rules
         """Of each code, and what may go, when worlds with these rules have gone on from each other."""
         chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=first))).state
         for number, module in enumerate(versions):
-            chain, _ = do(another(state_of(chain), module, name=f"w{number}", rules=following))
-        state = genesis_state(another(state_of(chain)))
+            chain, _ = do(another(export_fork_state(chain), module, name=f"w{number}", rules=following))
+        state = genesis_state(another(export_fork_state(chain)))
         assert RulesRecord.read(state) == RulesRecord(MAX_PROTOCOL_VERSION)
         records = [ArtifactRecord.read(state, content_id(code)) for code in codes]
         may_go = UnusedArtifacts.read(state)
@@ -273,12 +273,12 @@ def test_a_state_that_is_not_what_it_says_begins_no_world(
     chain: Chain, change: Callable[[FirstState], FirstState], says: str
 ) -> None:
     with pytest.raises(AgentWorldError, match=says):
-        check_genesis(another(change(state_of(chain.state))))
+        check_genesis(another(change(export_fork_state(chain.state))))
 
 
 @pytest.mark.slow
 def test_a_state_and_the_rules_that_name_it_come_together_and_the_state_last(chain: Chain) -> None:
-    genesis = another(state_of(chain.state), genesis_module(document(), CODE))
+    genesis = another(export_fork_state(chain.state), genesis_module(document(), CODE))
     modules, state = split_modules(genesis.modules)
     check_genesis(genesis)
     for entries, rules in (

@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized
-from agentworld_core.ledger.chain import directories_from_state, renewed
+from agentworld_core.ledger.chain import directories_from_state, with_rekey
 from agentworld_core.ledger.validate import check_block, check_links, replay_bundle
 from agentworld_core.membership.directory import DirectoryChanges, check_first_directory, next_directory
 from tests.unit.core.ledger.chains import Chain
@@ -28,7 +28,7 @@ def renewed_chain() -> Chain:
     """A chain that others go on with."""
     chain = Chain()
     chain.commit(register("ada"))
-    chain.state = renewed(chain.state, others(chain))
+    chain.state = with_rekey(chain.state, others(chain))
     return chain
 
 
@@ -74,7 +74,7 @@ def test_running_validators_do_not_vote_for_it():
 def test_governance_has_to_sign():
     chain = Chain()
     with pytest.raises(AgentWorldError):
-        renewed(chain.state, others(chain, "ada"))
+        with_rekey(chain.state, others(chain, "ada"))
 
 
 def test_that_block_has_to_carry_the_directory():
@@ -87,7 +87,7 @@ def test_it_also_replaces_a_change_that_was_on_its_way():
     chain = Chain()
     changes = DirectoryChanges(reason="decided, and never in force")
     chain.commit(directory=successor(chain.state.directories[-1].directory, changes))
-    chain.state = renewed(chain.state, others(chain))
+    chain.state = with_rekey(chain.state, others(chain))
     chain.commit(directory=chain.state.directories[-1].directory, proposer="e")
     assert [item.effective_height for item in chain.state.directories] == [1, 3, 2]
     assert {chain.state.directory_at(height).epoch for height in (2, 3)} == {3}

@@ -8,7 +8,7 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.errors import HashMismatch, MalformedEncoding, StateMismatch
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import CHUNK_BYTES, StateChunk, build_snapshot, load_manifest, restore
+from agentworld_core.ledger.block import CHUNK_BYTES, StateChunk, build_snapshot, load_manifest, restore_snapshot
 from agentworld_core.messages import StateChunkRef
 from agentworld_core.world.tree import Tree
 from tests.effort import few_of
@@ -31,7 +31,7 @@ def test_a_snapshot_restores_the_state():
     assert all(ref.size_bytes < CHUNK_BYTES * 1.1 for ref in snapshot.manifest.chunks)
     manifest = load_manifest(snapshot.snapshot_ref, snapshot.blobs.__getitem__)
     assert manifest == snapshot.manifest
-    assert restore(manifest, snapshot.blobs.__getitem__) == tree
+    assert restore_snapshot(manifest, snapshot.blobs.__getitem__) == tree
 
 
 def test_the_next_snapshot_writes_only_chunks_that_changed():
@@ -41,13 +41,13 @@ def test_the_next_snapshot_writes_only_chunks_that_changed():
     second = cut(changed, since=tree, height=2)
     assert len(second.blobs) == 2, "one chunk and the manifest"
     stored = {**first.blobs, **second.blobs}
-    assert restore(second.manifest, stored.__getitem__) == changed
+    assert restore_snapshot(second.manifest, stored.__getitem__) == changed
 
 
 def test_a_restored_state_cuts_the_same_snapshots():
     tree = a_state()
     first = cut(tree)
-    restored = restore(first.manifest, first.blobs.__getitem__)
+    restored = restore_snapshot(first.manifest, first.blobs.__getitem__)
     change = {b"object/00000": b"changed"}
     one, other = cut(tree.update(change), since=tree), cut(restored.update(change), since=restored)
     assert (one.snapshot_ref, sorted(one.blobs)) == (other.snapshot_ref, sorted(other.blobs))
@@ -72,7 +72,7 @@ def test_every_snapshot_is_complete_with_what_earlier_ones_stored(seed):
         if chance.random() < 0.5:
             stored.update(snapshot.blobs)
             last = tree
-            assert restore(snapshot.manifest, stored.__getitem__) == tree
+            assert restore_snapshot(snapshot.manifest, stored.__getitem__) == tree
 
 
 def test_a_chunk_cut_for_a_block_that_was_not_committed_is_cut_again():
@@ -90,13 +90,13 @@ def test_a_part_of_a_larger_chunk_is_no_stored_chunk():
     stored.update(cut(alone, since=small, height=2).blobs)
     again = cut(large, since=alone, height=3)
     stored.update(again.blobs)
-    assert restore(again.manifest, stored.__getitem__) == large
+    assert restore_snapshot(again.manifest, stored.__getitem__) == large
 
 
 def test_an_empty_state_has_a_snapshot_too():
     snapshot = cut(Tree.empty())
     assert snapshot.manifest.chunks == ()
-    assert restore(snapshot.manifest, snapshot.blobs.__getitem__) == Tree.empty()
+    assert restore_snapshot(snapshot.manifest, snapshot.blobs.__getitem__) == Tree.empty()
 
 
 def _chunk(tree: Tree) -> tuple[StateChunkRef, bytes]:
@@ -110,7 +110,7 @@ def test_changed_blobs_are_refused():
     with pytest.raises(HashMismatch):
         load_manifest(snapshot.snapshot_ref, lambda name: snapshot.blobs[name] + b"\0")
     with pytest.raises(HashMismatch):
-        restore(snapshot.manifest, lambda name: snapshot.blobs[name][:-1] + b"\xff")
+        restore_snapshot(snapshot.manifest, lambda name: snapshot.blobs[name][:-1] + b"\xff")
 
 
 @pytest.fixture(scope="module")
@@ -141,7 +141,7 @@ def whole():
 )
 def test_a_manifest_that_does_not_fit_its_chunks_is_refused(whole, change, error):
     with pytest.raises(error):
-        restore(change(whole.manifest), whole.blobs.__getitem__)
+        restore_snapshot(change(whole.manifest), whole.blobs.__getitem__)
 
 
 def test_chunks_cut_elsewhere_are_refused():
@@ -151,7 +151,7 @@ def test_chunks_cut_elsewhere_are_refused():
     chunks = [_chunk(part) for part in parts]
     manifest = dataclasses.replace(cut(tree).manifest, chunks=tuple(ref for ref, _ in chunks))
     with pytest.raises(StateMismatch) as caught:
-        restore(manifest, {ref.content_hash: data for ref, data in chunks}.__getitem__)
+        restore_snapshot(manifest, {ref.content_hash: data for ref, data in chunks}.__getitem__)
     assert caught.value.field == "chunks"
 
 
@@ -160,4 +160,4 @@ def test_a_chunk_with_a_value_missing_is_refused():
     ref = StateChunkRef(first_key=b"a", content_hash=content_id(data), size_bytes=len(data))
     manifest = dataclasses.replace(cut(Tree.empty()).manifest, chunks=(ref,))
     with pytest.raises(MalformedEncoding):
-        restore(manifest, {ref.content_hash: data}.__getitem__)
+        restore_snapshot(manifest, {ref.content_hash: data}.__getitem__)

@@ -9,7 +9,7 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.fork_state import state_of
+from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.manifests.fields import InvalidManifest
 from agentworld_core.manifests.world_spec import GenesisSpec
 from agentworld_core.messages import genesis_module, pieces_of
@@ -208,7 +208,10 @@ def test_no_genesis_is_built_without_the_modules_that_it_is_to_have() -> None:
 
 def test_a_state_comes_behind_the_modules_which_are_checked_beside_it() -> None:
     chain = module_world()
-    state, where = encode(state_of(chain.state)), {"configMapKeyRef": {"name": "past", "key": "aurora-4.state"}}
+    state, where = (
+        encode(export_fork_state(chain.state)),
+        {"configMapKeyRef": {"name": "past", "key": "aurora-4.state"}},
+    )
     maps = {**GOOD, "past": Source("ConfigMap past", {"aurora-4.state": state})}
     wanted = world("other", genesis={"state": where})
     assert named_config_maps(wanted.spec.genesis) == ("past",)
@@ -237,6 +240,6 @@ def test_what_is_no_state_is_named(data: bytes | None, says: str) -> None:
 
 def test_a_world_cannot_begin_with_its_own_state() -> None:
     where = {"configMapKeyRef": {"name": "past", "key": "s"}}
-    plan, state = plan_world(world(genesis={"state": where}), (), ()), encode(state_of(module_world().state))
+    plan, state = plan_world(world(genesis={"state": where}), (), ()), encode(export_fork_state(module_world().state))
     with pytest.raises(InvalidField, match="would count in both"):
         build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=9_000, modules=pieces_of(state))

@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 
 from agentworld_core.ledger.chain import governance_of
-from agentworld_core.ledger.fork_state import state_of
+from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.ledger.genesis import inherited_state
 from agentworld_core.ledger.solo import solo_genesis
 from agentworld_core.membership.parties import labelled
@@ -116,7 +116,7 @@ def test_a_world_that_is_founded_on_the_state_of_another_has_its_parties_and_no_
     draft = StateDraft(chain.tree)
     draft.put(ManifestRecord(content={"administrators": ["ada"], "gravity": 10}))
     tree = draft.tree()
-    alone = another(state_of(dataclasses.replace(chain, tree=tree, state_root=tree.root)))
+    alone = another(export_fork_state(dataclasses.replace(chain, tree=tree, state_root=tree.root)))
     together = shared_directory(alone)
     assert read_manifest(inherited_state(alone)).content == {"administrators": ["ada"], "gravity": 10}
     assert read_manifest(inherited_state(together)).content == {"gravity": 10}

@@ -10,7 +10,7 @@ import pytest
 
 from agentworld_client.description import description_of
 from agentworld_core.errors import InvalidField, Unsupported
-from agentworld_core.ledger.block import build_snapshot, restore
+from agentworld_core.ledger.block import build_snapshot, restore_snapshot
 from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events, step
 from agentworld_core.world.modules import capacity
@@ -76,7 +76,7 @@ def test_the_size_follows_from_the_content_after_any_edits_and_after_a_restore()
         content = {key: value for key, value in {**content, **changes}.items() if value is not None}
         assert state_size(tree) == sum(len(key) + len(value) + RECORD_OVERHEAD for key, value in content.items())
     snapshot = build_snapshot(tree, world_id="aurora", height=1, since=Tree.empty())
-    assert state_size(restore(snapshot.manifest, snapshot.blobs.__getitem__)) == state_size(tree)
+    assert state_size(restore_snapshot(snapshot.manifest, snapshot.blobs.__getitem__)) == state_size(tree)
 
 
 def test_a_draft_tracks_the_size_through_changes_and_undo() -> None:
