@@ -1,4 +1,7 @@
-"""Agent session: submits actions, follows events and reads messages; reconnects after any interruption."""
+"""The main API for agent programs: ``connect`` to a world, submit actions, follow events and read messages.
+
+Requests and event streams reconnect automatically after an interruption.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,11 @@ DEFAULT_GATEWAY = "http://127.0.0.1:8080"
 
 @dataclass(frozen=True)
 class Message:
-    """What another agent has written, and at which height."""
+    """A message in an agent's mailbox.
+
+    ``sequence`` is its number in the mailbox, ``sender`` is the id of the sending agent, and ``height`` is the block in
+    which it was sent.
+    """
 
     sequence: int
     sender: str
@@ -43,7 +50,10 @@ class Message:
 
 
 class ConnectedAgent:
-    """An agent and its way into the world; ``connect`` makes one."""
+    """An agent with a connection to its world. Create one with ``connect``.
+
+    ``id`` is the agent's id, ``client`` reads the world, and ``agent`` signs actions without submitting them.
+    """
 
     def __init__(self, client: GatewayClient, agent: Agent):
         self.client = client
@@ -54,9 +64,10 @@ class ConnectedAgent:
         return f"<ConnectedAgent {self.id!r} in {self.agent.world_id!r}>"
 
     async def register(self, x: int = 0, y: int = 0) -> None:
-        """Puts the agent into the world, unless it is there; Unauthorized when its id belongs to another key.
+        """Register the agent at position (x, y). Do nothing if it is already registered.
 
-        In the middle of the world it begins beside those who are there.
+        At the default position (0, 0), the agent is placed near the origin, next to the agents that came before it.
+        Raises Unauthorized if the id belongs to another key.
         """
         record = await self.client.value(AgentRecord.key(self.id).decode())
         is_taken = isinstance(record, dict) and record["public_key"] != self.agent.signer.public_key
@@ -68,28 +79,35 @@ class ConnectedAgent:
             except ActionNotTaken as refused:
                 if refused.code == "already_exists":
                     await self.register()
-                elif not (is_taken := refused.code == "unauthorized"):  # also by one who has left
+                elif not (is_taken := refused.code == "unauthorized"):  # also if the id's owner has left
                     raise
         if is_taken:
             remedy = "use the key that registered it, or another id"
             raise Unauthorized("belongs to another key", field="agent", value=self.id, remedy=remedy)
 
     async def leave(self) -> Receipt:
-        """Leaves the world, and raises as ``act`` does; ``register`` brings the agent back."""
+        """Remove the agent from the world and return the receipt. ``register`` brings the agent back.
+
+        Raises the same errors as ``act``.
+        """
         return await self.act(AGENT_LEAVE)
 
     async def act(self, kind: str, /, **payload: Value) -> Receipt:
-        """Does something, such as ``act("agent.move", to=[3, 4])``, and returns its receipt once it is committed.
+        """Sign and submit an action, wait for its commit, and return the receipt.
 
-        Raises ActionNotTaken when it is refused, with the code that says why, and OutcomeUnknown when no node has said
-        in time what became of it.
+        The keyword arguments are the payload, as in ``act("agent.move", to=[3, 4])``. Raises ActionNotTaken, with a
+        ``code`` for the reason, if the action is refused. Raises OutcomeUnknown if no gateway reports the outcome in
+        time.
         """
         if why := await self.client.refusal(kind, payload):
             raise ActionNotTaken("denied", why)
         return await self.submit(self.agent.act(kind, payload))
 
     async def submit(self, action: ActionEnvelope) -> Receipt:
-        """Brings a signed action into the world, and raises as ``act`` does; submitted again, it counts once."""
+        """Submit an action that is already signed, wait for its commit, and return the receipt.
+
+        Submitting the same action again is safe, because it is executed only once. Raises the same errors as ``act``.
+        """
         result = await commit(self.client, action)
         events = result["events"]
         return Receipt(
@@ -107,12 +125,14 @@ class ConnectedAgent:
         follow: bool = True,
         agent: str | None = None,
     ) -> AsyncIterator[Event]:
-        """Yields what happens, from a height on (default: the next block); goes on by itself after a restart.
+        """Yield the world's events in order from height ``start`` (default: the next block).
 
-        ``kind`` leaves out others, and may be several, or end with ``*``; ``agent`` leaves out what that agent has
-        not caused and what does not name it. Without ``follow`` it ends with the newest block.
+        ``kind`` selects one or several event names, each of which may end with ``*``. ``agent`` selects the events that
+        this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block. The
+        stream resumes by itself after a node restart.
         """
-        kinds = () if kind == "*" else (kind,) if isinstance(kind, str) else tuple(kind) or ("",)  # none is no event
+        # an empty list matches no event
+        kinds = () if kind == "*" else (kind,) if isinstance(kind, str) else tuple(kind) or ("",)
         newest = None if follow else await self.client.tip()
         to = None if follow else 0 if newest is None else newest.height
         async for block in self.client.events(start, to=to, wanted=EventFilter(kinds, agent)):
@@ -120,10 +140,10 @@ class ConnectedAgent:
                 yield event
 
     async def inbox(self) -> AsyncIterator[Message]:
-        """Yields the messages to this agent: those that wait, and then new ones as they come.
+        """Yield the messages in this agent's mailbox, and then new ones as they arrive.
 
-        They leave the mailbox when the program has asked for the next one, so after a crash the last ones come again.
-        It ends when the agent leaves the world.
+        A message is deleted from the mailbox only after the program has asked for the next one, so the last messages
+        are delivered again after a crash. The iteration ends when the agent leaves the world.
         """
         tip = await self.client.tip()
         prefix = f"mail/{self.id}/"
@@ -143,12 +163,12 @@ class ConnectedAgent:
                 await self.clear_mailbox(last)
 
     async def clear_mailbox(self, last: int) -> None:
-        """Removes the messages up to a number from the mailbox, as far as they are there."""
+        """Delete the messages up to sequence number ``last`` from the mailbox, if they are still there."""
         if last:
             try:
                 await self.act(MAILBOX_CLEAR, up_to=last)
             except ActionNotTaken as refused:
-                if refused.code != "not_found":  # another program of this agent was faster, or it has left
+                if refused.code != "not_found":  # another process has cleared them, or the agent has left
                     raise
 
 
@@ -172,15 +192,21 @@ async def connect(
     agents: Iterable[str] | None = None,
     patience: float = 300.0,
 ) -> AsyncIterator[Any]:
-    """Connects an agent with its world, through one gateway or several with commas between their addresses.
+    """Connect to a world, and yield a ``ConnectedAgent`` for the id ``agent``. Use it with ``async with``.
 
-    ``gateway`` is that of the variable AGENTWORLD_GATEWAY, or of this machine, unless it is given; ``key`` the file of
-    the agent's private key, or else one that is made and kept for the next time. For ``patience`` seconds everything is
-    tried again when no gateway answers, as long as a world may take to restart; only when the connection is made, ten
-    seconds are enough. With ``agents`` in the place of ``agent`` it gives a list of them, who share one client.
+    Pass ``agents`` instead of ``agent`` to get a list of agents that share one client. This function does not register
+    them.
+
+    ``gateway`` is one address, or several separated by commas. It defaults to the environment variable
+    AGENTWORLD_GATEWAY, and then to this machine. ``key`` is a private key file or a signer. Without it, a key is
+    generated for each agent and stored for the next run.
+
+    If no gateway responds, requests are retried for ``patience`` seconds; the default is long enough for a world to
+    restart. The initial connection is retried for only ten seconds, and then raises GatewayUnreachable.
     """
     url = gateway or os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
-    # Each agent may listen and wait for a receipt at once; but many systems let a program open 1,024 files only.
+    # Each agent may have an event stream and a submission open at the same time. Stay below the common limit of 1,024
+    # open files.
     async with GatewayClient(url, connections=100 if agents is None else 900) as client:
         found = await connected(client, _signing, key=key, agent=agent, agents=agents)
         client.patience = patience
@@ -188,13 +214,18 @@ async def connect(
 
 
 def _signing(name: str, signer: Ed25519Signer | None, genesis: Genesis) -> Agent:
+    """Create an agent that signs with the given key, or else with the key in the user's key store."""
     return Agent(signer or kept(name, genesis), world_id=genesis.world_id, actor_id=name)
 
 
 async def connected(
     client: GatewayClient, signing: Callable[..., Agent], *, key: _Key, agent: str | None, agents: Iterable[str] | None
 ) -> Any:
-    """Returns what ``connect`` gives; ``signing`` makes an agent of its id, its key or None, and the genesis."""
+    """Create the ``ConnectedAgent``, or the list of them, that ``connect`` yields.
+
+    ``signing`` creates an ``Agent`` from an id, a signer or None, and the genesis. Raises TypeError unless exactly one
+    of ``agent`` and ``agents`` is given, and InvalidField for a duplicate id.
+    """
     if (agent is None) == (agents is None) or isinstance(agents, str):
         raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
     names = [*(agents or ())] if agent is None else [agent]
@@ -207,9 +238,10 @@ async def connected(
 
 
 async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any]:
-    """Submits an action until it is committed and returns its receipt as the gateway gives it.
+    """Submit an action until it is committed, and return the gateway's JSON receipt.
 
-    Raises ActionNotTaken when it is refused, OutcomeUnknown when that has not been said for the client's patience.
+    Raises ActionNotTaken if the action is refused, and OutcomeUnknown if the outcome is still unknown after the
+    client's ``patience``.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + client.patience
@@ -223,7 +255,7 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
         refused = result.get("error") or (result if result.get("ok") is False else None)
         if refused is None and result["status"] == "committed":
             return result
-        # Where another action waits under the same nonce, it is open which of the two is committed.
+        # "waiting" means that another action with this nonce is in the mempool. Either of them may still be committed.
         if refused is not None and not refused.get("retryable") and "waiting" not in refused:
             raise ActionNotTaken(refused["code"], refused["message"], remedy=refused.get("remedy"))
         if now() > deadline:

@@ -1,4 +1,4 @@
-"""Keys that this user has for agents, one for each agent of a world."""
+"""The current user's store of agent keys, with one key file per agent and world."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from agentworld_core.world.state import AgentRecord, LeftRecord
 
 
 def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
-    """Returns the signer that this user has for an agent of a world; the first time, a new key is made for it.
+    """Return the stored key of an agent in a world, and create it on first use.
 
-    An agent that came along from an earlier world has the key that it had there.
+    An agent that a fork has inherited from its parent world reuses the key that it had there.
     """
     world = f"{check_id(genesis.world_id, field='world_id')}-{genesis_hash(genesis)[:12]}"
-    # No world has a name with a dot, so none lies in this folder.
+    # World names have no dots, so this directory cannot collide with the data directory of a world.
     path = user_folder() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"
     if not path.exists():
         try:
             save(_brought_along(agent, genesis) or generate(), path)
         except InvalidField:
-            if not path.exists():  # else another program of this agent was faster
+            if not path.exists():  # otherwise another process has just created the key
                 raise
     return load(path)
 
 
 def _brought_along(agent: str, genesis: Genesis) -> Ed25519Signer | None:
-    """Returns the key of an agent that is registered before the first block, if this user has it for another world."""
+    """Return the key of an agent that the genesis already contains, if it is stored for another world, or None."""
     state = None if embedded_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None

@@ -1,6 +1,6 @@
-"""Find the clocks that disagree, from the offsets that one node has measured.
+"""Detect clock skew from the offsets that one node has measured to its peers.
 
-No machine knows the true time, so every statement is relative: it names a clock and the nodes that it differs from.
+No machine knows the true time, so every result is relative: it names a clock and the nodes that it differs from.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ class ClockSkew:
     others: tuple[str, ...]
 
     def describe(self, clock: str = "") -> str:
-        """Return the skew as a sentence, whose subject is ``clock`` if given."""
+        """Return a sentence that describes the skew. ``clock`` replaces the default subject, "the clock of NODE"."""
         subject = clock or f"the clock of {self.node_id}"
         preposition = " of" if self.ahead_ms > 0 else ""
         return f"{subject} is {describe_offset(self.ahead_ms)}{preposition} {listing(self.others)}"
 
     def describe_at(self, node_id: str) -> str:
-        """Return the skew as the node ``node_id`` reports it."""
+        """Return a sentence that describes the skew from the viewpoint of ``node_id``, whose clock is "this node"."""
         return self.describe(f"the clock of this node ({node_id})" if node_id == self.node_id else "")
 
 

@@ -1,4 +1,8 @@
-"""What can be done in a world: the actions that its kernel and its modules take, and what comes of them."""
+"""Build and query a world's description: the actions that the kernel and the modules accept, and their events.
+
+Payloads are described with JSON Schema. A module carries its own description in a custom section of its WebAssembly
+code.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from agentworld_core.world.tree import Tree
 
 
 def description_of(tree: Tree) -> dict[str, Any]:
-    """Returns the ``actions`` of the kernel, and ``modules`` by their ids with what each says of itself."""
+    """Return the description of the world with this state: the built-in ``actions``, and the ``modules`` by id."""
     table, draft = open_table(tree), StateDraft(tree)
     modules = table.modules if table else ()
     return described_by([(one, read_artifact(draft, one.wasm_hash) or b"") for one in modules], draft.rules)
@@ -43,9 +47,10 @@ def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3
 
 
 def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
+    """Return the description that is embedded in a module's code, completed from its manifest."""
     try:
         said = read_json(custom_section(code, DESCRIPTION) or b"{}", "description")
-    except InvalidField:  # governance has approved it all the same
+    except InvalidField:  # governance has approved the module despite its malformed description
         said = {}
     said = said if isinstance(said, dict) else {}
     state, kinds = initial_state(code), action_kinds(module)
@@ -65,16 +70,19 @@ def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
 
 
 def _schemas(said: Value) -> dict[str, dict[str, Any]]:
-    """Returns what a module says of kinds of actions or events, as far as clients understand it."""
+    """Return the payload schemas that a module declares for its actions or events, skipping unsupported ones."""
     found = {}
     for kind, schema in said.items() if isinstance(said, dict) else ():
-        with suppress(InvalidField):  # some other tool has written it
+        with suppress(InvalidField):  # another tool may have written a schema that we do not support
             found[kind] = {"type": "object", **parse_payload_schema(schema, expect_kind_pattern(kind, "kind"))}
     return found
 
 
 def find_undeclared_tables(module: Mapping[str, Any], tables: Iterable[str]) -> list[str]:
-    """Return the tables that a module's description does not list, or none if its list may be incomplete."""
+    """Return the ``tables`` that a module's description does not list.
+
+    The result is empty if the description's list may be incomplete.
+    """
     declared = module.get("rows")
     if not isinstance(declared, list) or module.get("more_rows"):
         return []
@@ -82,7 +90,10 @@ def find_undeclared_tables(module: Mapping[str, Any], tables: Iterable[str]) -> 
 
 
 def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: dict[str, Value]) -> str:
-    """Returns the sentence with which a module would refuse a payload, as far as the description says so."""
+    """Check a payload against the modules' schemas, and return the reason for refusing it.
+
+    Returns an empty string if the payload fits, or if ``description`` is None.
+    """
     if description is None:
         return ""
     sent: Any = decode_value(encode_value(payload))
@@ -93,7 +104,7 @@ def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: di
 
 
 def field_text(payload: Mapping[str, Any], name: str) -> str:
-    """Returns what a field should be, what it is for, and whether it is needed."""
+    """Return the help text for the field ``name`` of a payload schema: its type, its purpose, and if it is optional."""
     schema = payload["properties"][name]
     default = f", for {json.dumps(schema['default'], ensure_ascii=False)}" if "default" in schema else ""
     rest = "" if name in payload.get("required", ()) else f"may be left out{default}"
@@ -101,12 +112,12 @@ def field_text(payload: Mapping[str, Any], name: str) -> str:
 
 
 def example(schema: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a payload to begin with: the least that passes."""
+    """Return an example payload for a schema, with only the required fields."""
     return {name: _some(schema["properties"][name]) for name in schema.get("required", ())}
 
 
 def _some(schema: Mapping[str, Any]) -> Any:
-    """Returns a value that fits."""
+    """Return a simple value that satisfies a schema."""
     name = None if "enum" in schema else schema.get("type")
     match name[0] if isinstance(name, list) else name:
         case "integer":
@@ -121,9 +132,10 @@ def _some(schema: Mapping[str, Any]) -> Any:
 
 
 def actions_of(description: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Returns each kind of action, also such as ``lake.*``, with the schema of the last one that names its fields.
+    """Return the payload schema of each action kind in a description, including patterns such as ``lake.*``.
 
-    Where none does, it is that of the module whose name the kind has, else of the first.
+    If several modules handle a kind, the last schema that lists its fields is used. If none lists them, the schema
+    comes from the module whose id is the kind's prefix, or else from the first.
     """
     found = dict(description["actions"])
     for module_id, module in description["modules"].items():
@@ -135,9 +147,9 @@ def actions_of(description: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
 
 
 def payloads_of(description: Mapping[str, Any], kind: str) -> dict[str, dict[str, Any]]:
-    """Returns who takes actions of a kind, the kernel as ``""``, and the payload as JSON Schema.
+    """Return the payload schemas for an action kind, by the id of the handling module. The kernel's id is ``""``.
 
-    Modules that take whatever the kernel takes are left out.
+    For a built-in kind, modules that do not list any fields are left out.
     """
     found = {"": description["actions"][kind]} if kind in description["actions"] else {}
     for module_id, module in description["modules"].items():

@@ -1,7 +1,8 @@
-"""Client for programs that carry out effects: list pending ones, read requests, submit receipts.
+"""Client for effect workers: list pending effects, read their parameters, and submit receipts.
 
-A worker holds a key that the capability of the effect names. It reads what a module asked for from the journal of the
-block that queued it, which must have the hash that the state names, does it, signs a receipt, and brings it.
+An effect is an operation outside the world that a module requests, such as sending an email. A worker holds a key that
+the effect's capability names. It reads the parameters from the journal of the block that queued the effect, and checks
+them against the hash in the state. It then performs the operation and submits a signed receipt.
 """
 
 from __future__ import annotations
@@ -26,18 +27,18 @@ _PREFIX = "effect/"
 
 @dataclass(frozen=True, kw_only=True)
 class WaitingEffect:
-    """An effect that waits for its receipt, and under which number."""
+    """An effect that has no receipt yet. ``intent`` is the number that identifies it."""
 
     intent: int
     record: EffectRecord
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the effect as a flat JSON object."""
         return {"intent": self.intent, **dataclasses.asdict(self.record)}
 
 
 async def waiting_effects(client: GatewayClient) -> list[WaitingEffect]:
-    """Returns the effects that wait, oldest first, as the node says."""
+    """Return the effects that have no receipt yet, oldest first."""
     return [
         WaitingEffect(intent=int(entry["key"].removeprefix(_PREFIX)), record=EffectRecord.from_value(entry["value"]))
         for entry in await client.state_entries(_PREFIX)
@@ -45,7 +46,7 @@ async def waiting_effects(client: GatewayClient) -> list[WaitingEffect]:
 
 
 async def read_effect(client: GatewayClient, intent: int) -> EffectRecord:
-    """Returns an effect that waits; raises NotFound for one that does not."""
+    """Return the record of the pending effect with number ``intent``. Raise NotFound if it is not pending."""
     effect = await read_record(client, EffectRecord, intent)
     if effect is None:
         raise NotFound("no such effect waits for a receipt", field="effect", value=intent)
@@ -53,8 +54,11 @@ async def read_effect(client: GatewayClient, intent: int) -> EffectRecord:
 
 
 async def read_params(client: GatewayClient, intent: int, effect: EffectRecord) -> Value:
-    """Returns what an effect asks for; raises HashMismatch unless it has the hash that the state names."""
-    # A block is one tick, so the tick is the height.
+    """Read the parameters of an effect from the journal of the block that queued it.
+
+    Raises HashMismatch if they do not match the hash in ``effect``, and NotFound if the block did not queue it.
+    """
+    # Each block is one tick, so the tick is the block's height.
     bundle = await client.block(effect.tick)
     for event in await fetch_events(client, bundle):
         payload = event.payload
@@ -67,21 +71,21 @@ async def read_params(client: GatewayClient, intent: int, effect: EffectRecord) 
 
 
 class EffectWorker:
-    """One agent that brings receipts which its own key signs."""
+    """Signs and submits the receipts of effects as one agent."""
 
     def __init__(self, client: GatewayClient, agent: Agent):
         self._client = client
         self._agent = agent
 
     async def register(self) -> None:
-        """Makes the agent known to the world, unless it is."""
+        """Register the agent in the world. Do nothing if it is already registered."""
         await ConnectedAgent(self._client, self._agent).register()
 
     async def settle(self, intent: int, *, status: str, result: Value, cost_cents: int | None = None) -> dict[str, Any]:
-        """Signs what became of an effect and returns the receipt of the action that settled it.
+        """Sign and submit the outcome of the effect ``intent``, and return the receipt of the settling action.
 
-        Raises NotFound when no such effect waits, ActionNotTaken with the code of the refusal when the world does not
-        take it: ``unauthorized`` unless governance or the capability names the key.
+        Raises NotFound if the effect is not pending, and ActionNotTaken if the world refuses the outcome. The code is
+        ``unauthorized`` if neither governance nor the effect's capability names this key.
         """
         effect = await read_effect(self._client, intent)
         receipt = make_receipt(
@@ -95,5 +99,8 @@ class EffectWorker:
         return await self.bring(sign_receipt(receipt, self._agent.signer))
 
     async def bring(self, receipt: bytes) -> dict[str, Any]:
-        """Submits a receipt that is signed already; the same errors as ``settle``."""
+        """Submit an effect receipt that is already signed, and return the receipt of the settling action.
+
+        Raises ActionNotTaken if the world refuses it.
+        """
         return await commit(self._client, self._agent.act(EFFECT_SETTLE, {"receipt": receipt}))

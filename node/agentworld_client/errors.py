@@ -1,4 +1,4 @@
-"""Errors of the client: refusals of a gateway by code, and failures to reach it."""
+"""The client's exceptions, and functions that build them from failed HTTP requests."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ __all__ = [
 
 
 class GatewayError(AgentWorldError):
-    """The gateway answered with an error; ``code`` is the gateway's own."""
+    """The gateway responded with an error. ``code`` is the gateway's error code, and ``status`` the HTTP status."""
 
     def __init__(self, document: dict[str, Any], *, status: int):
         super().__init__(
@@ -48,24 +48,27 @@ class GatewayError(AgentWorldError):
             retry_after_ms=retry_after_ms(document),
             reason=document.get("reason"),
         )
-        self.code = str(document.get("code", "internal"))  # type: ignore[misc]  # of this one answer, not of the class
+        self.code = str(document.get("code", "internal"))  # type: ignore[misc]  # set per instance
         self.status = status
         self._retryable = bool(document.get("retryable", False))
 
     @property
     def retryable(self) -> bool:
-        """True when the gateway said that the same request may succeed later."""
+        """Whether the gateway reported that the same request may succeed later."""
         return self._retryable
 
 
 def retry_after_ms(document: Mapping[str, Any]) -> int:
-    """Returns when an error of a gateway says that the same may succeed, 0 where it says nothing that makes sense."""
+    """Return the retry delay in a gateway's error document, in milliseconds, or 0 if it is missing or invalid."""
     value = document.get("retry_after_ms")
     return value if type(value) is int and 0 < value < 2**63 else 0
 
 
 def retry_after_header_ms(headers: Mapping[str, str]) -> int:
-    """Returns how long a server wants to be left alone, which it says in seconds or as a date by its own clock."""
+    """Return the delay in a ``Retry-After`` header, in milliseconds, or 0 if it is missing or invalid.
+
+    If the header is a date, it is compared with the server's ``Date`` header and not with the local clock.
+    """
     wanted = headers.get("Retry-After", "").strip()
     if wanted.isdecimal():
         return int(wanted[:9]) * 1000
@@ -77,21 +80,24 @@ def retry_after_header_ms(headers: Mapping[str, str]) -> int:
 
 
 class GatewayUnreachable(NotAvailable):
-    """No answer came from the gateway; whether it took the request is not known."""
+    """The gateway did not respond. It may or may not have received the request."""
 
     code: ClassVar[str] = "gateway_unreachable"
 
 
 class ActionNotTaken(AgentWorldError):
-    """An action was refused, by the node or, once committed, by the rules of the world; ``code`` says why."""
+    """An action was refused, either by the node or by the world's rules in a block. ``code`` gives the reason."""
 
     def __init__(self, code: str, message: str, *, remedy: str | None = None):
         super().__init__(message, remedy=remedy)
-        self.code = code  # type: ignore[misc]  # of this one action, not of the class
+        self.code = code  # type: ignore[misc]  # set per instance
 
 
 class OutcomeUnknown(TimedOut):
-    """No node has said in time whether an action is committed; ``action`` can be submitted again, and counts once."""
+    """No gateway reported in time whether an action was committed.
+
+    It is safe to submit ``action`` again, because it is executed at most once.
+    """
 
     code: ClassVar[str] = "outcome_unknown"
     _REMEDY = "see whether it was taken before you do it again; the same signed action can be submitted again"
@@ -102,10 +108,10 @@ class OutcomeUnknown(TimedOut):
 
 
 class VerificationFailed(AgentWorldError):
-    """Something fetched is not what the keys and the replay say it must be; the height says where.
+    """Data from a source failed a hash, signature or replay check at ``height``.
 
-    ``place`` names the object and field that is wrong, such as ``block.state_root``; ``difference``, for a result that
-    is not that of the execution, the first action that makes it so.
+    ``cause_code`` is the error code of the failed check, and ``place`` names the wrong field, such as
+    ``block.state_root``. If a replay gave a different result, ``difference`` describes the first action that differs.
     """
 
     code: ClassVar[str] = "verification_failed"
@@ -127,7 +133,7 @@ class VerificationFailed(AgentWorldError):
         self.difference = difference
 
     def as_dict(self) -> dict[str, object]:
-        """Adds the height, the place, the code of the check that failed and the first difference."""
+        """Return the JSON form of the error, including the height, cause, place and first difference."""
         found: dict[str, object] = {"height": self.height, "cause": self.cause_code}
         if self.place is not None:
             found["place"] = self.place
@@ -136,7 +142,7 @@ class VerificationFailed(AgentWorldError):
         return {**super().as_dict(), **found}
 
 
-# Explanations for a gateway that does not answer, or that answers with something else.
+# Validation of addresses, and errors for requests that get no response or an unexpected one.
 
 _TOO_LARGE = 413
 _TOO_MANY = 429
@@ -146,12 +152,12 @@ _RIGHT_ADDRESS = "give the address of a gateway; the one of a world on this mach
 
 
 def checked_addresses(text: str) -> list[str]:
-    """Returns the addresses of gateways in a text, which has commas between them; InvalidField for what is none."""
+    """Parse comma-separated gateway addresses into a list of URLs. Raise InvalidField for an invalid address."""
     return [_checked_address(url.strip(), text) for url in text.split(",")]
 
 
 def is_address(text: str) -> bool:
-    """True for the address of a gateway, or several with commas between them."""
+    """Return whether a text is a valid gateway address, or several separated by commas."""
     try:
         return bool(checked_addresses(text))
     except InvalidField:
@@ -160,11 +166,11 @@ def is_address(text: str) -> bool:
 
 def _checked_address(url: str, text: str) -> str:
     if "//" not in url and ":" in url:
-        url = f"http://{url}"  # of HOST:PORT
+        url = f"http://{url}"  # a bare HOST:PORT
     try:
         parts = urlsplit(url)
         right = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-    except ValueError:  # a port that is no number, or above 65535
+    except ValueError:  # the port is not a number, or is above 65535
         right = False
     if not right:
         raise InvalidField(
@@ -177,13 +183,17 @@ def _checked_address(url: str, text: str) -> str:
 
 
 def nonsense(path: str, reason: str) -> GatewayError:
-    """Returns the error of an answer that no gateway gives."""
+    """Build the GatewayError ``bad_answer`` for a malformed response to a request for ``path``."""
     document = {"code": "bad_answer", "message": f"the answer to {path} cannot be understood: {reason}"}
     return GatewayError(document, status=502)
 
 
 def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) -> GatewayError:
-    """Returns the error of an answer that something else gave; a proxy may find its gateway, or have time, later."""
+    """Build the GatewayError ``not_a_gateway`` for a response from another server, such as a proxy.
+
+    The error is retryable for the status 429 and from 502 up, because a proxy may have capacity or reach its gateway
+    later.
+    """
     shown = without_credentials(url)
     document = {
         "code": "not_a_gateway",
@@ -205,7 +215,10 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
 def refusal(
     url: str, body: bytes, status: int, headers: Mapping[str, str] = _NO_HEADERS
 ) -> GatewayError | GatewayUnreachable:
-    """Returns the error that an answer holds."""
+    """Build the exception for an HTTP error response from its JSON body.
+
+    The result is a GatewayError, or GatewayUnreachable if the node is still starting.
+    """
     try:
         document = json.loads(body)["error"]
         if not isinstance(document, dict) or "code" not in document:
@@ -213,8 +226,9 @@ def refusal(
     except (ValueError, KeyError, TypeError):
         return no_gateway(url, status, headers)
     error = GatewayError(document, status=status)
-    # A node that is loading its data has not looked at the request. Callers must treat it like one that does not listen
-    # yet: otherwise a command would exit with "refused", and the operator would give up a transfer of the writer.
+    # A node that is loading its data has not processed the request. Callers must treat it like a node that is not
+    # listening yet: otherwise a command would exit with "refused", and the operator would abandon a transfer of the
+    # sequencer.
     if status == 503 and Startup.from_error(error) is not None:
         return GatewayUnreachable(error.message, reason=error.reason)
     return error
@@ -230,11 +244,11 @@ def _tls_remedy(url: str, error: Exception) -> str:
 
 
 def unreachable(url: str, error: Exception) -> GatewayUnreachable:
-    """Returns the error of a request that got no answer."""
+    """Translate a connection error or a timeout into GatewayUnreachable, with the likely cause and a remedy."""
     url = without_credentials(url)
     check = "check the address, or ask another node"
     if isinstance(error, TimeoutError):
-        # Of a process that is stopped, the kernel still takes connections.
+        # The kernel still accepts connections for a suspended process, so that also looks like a timeout.
         remedy = "it may be stopped, overloaded or cut off; ask another node"
         return GatewayUnreachable(f"no answer from {url} in time", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorDNSError):
@@ -254,6 +268,6 @@ def unreachable(url: str, error: Exception) -> GatewayUnreachable:
         return GatewayUnreachable(f"no answer from {url}: it closed the connection", remedy="see whether the node runs")
     if isinstance(error, aiohttp.ClientResponseError):
         return GatewayUnreachable(f"what answers at {url} does not speak HTTP", remedy=_RIGHT_ADDRESS)
-    # The text of this error is the whole URL, which may have a key in it.
+    # The text of InvalidURL is the whole URL, which may contain a secret.
     says = "no request can be sent to this URL" if isinstance(error, aiohttp.InvalidURL) else str(error)
     return GatewayUnreachable(f"no answer from {url}: {says or type(error).__name__}", remedy=check)

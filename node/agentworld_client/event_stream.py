@@ -1,4 +1,8 @@
-"""Server-sent event stream of a gateway, resumed after a lost connection."""
+"""Follow a world's blocks as server-sent events, and resume after a lost connection.
+
+The reader gets each block once and in order, even across a node restart or a failover. Before it resumes, the client
+checks that the gateway has the same genesis and the same last block, so that it never continues in a different history.
+"""
 
 from __future__ import annotations
 
@@ -27,20 +31,24 @@ from agentworld_core.errors import AgentWorldError, NotAvailable, WrongWorld
 from agentworld_core.messages import Genesis
 
 RESTART_SECONDS = 300.0
-"""How long a stream of events waits for a world that restarts."""
+"""The default number of seconds for which an event stream waits for a restarting world."""
 
 
 class EventStreams:
-    """Opens the event streams of one client, and keeps them going across reconnects."""
+    """Opens the event streams of one client and reconnects them."""
 
     def __init__(self, transport: HttpTransport):
         self._transport = transport
-        self._told: set[tuple[str, str]] = set()  # why streams have broken: forty of them say it once
+        self._told: set[tuple[str, str]] = set()  # (URL, error code), shared so that all streams log an outage once
 
     async def follow(
         self, world: Genesis, first: int, to: int | None, wanted: EventFilter, *, patience: float | None
     ) -> AsyncGenerator[dict[str, Any]]:
-        """Yields what ``events`` does from streams, one after the other."""
+        """Yield the event documents of the heights ``first`` to ``to``, reconnecting as needed.
+
+        ``GatewayClient.events`` describes the arguments and the errors.
+        """
+        # In a filtered stream we could not tell whether block `to` has passed, so a bounded stream is filtered locally.
         asked = EVERYTHING if to is not None else wanted
         stream = _Following(first, self._told, has_gaps=asked != EVERYTHING)
         lasting = (
@@ -52,7 +60,7 @@ class EventStreams:
         backoff = Backoff(initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
         refused: set[str] = set()
         while to is None or first <= to:
-            url = self._transport.url  # which other requests of this client may change
+            url = self._transport.url  # a concurrent request may fail over in the meantime
             try:
                 if stream.lost_at is not None and encode(world) != await self._transport.request_once(
                     url, "GET", "/v1/genesis"
@@ -87,7 +95,11 @@ class EventStreams:
     async def _stream(
         self, url: str, height: int, to: int | None, wanted: EventFilter
     ) -> AsyncGenerator[dict[str, Any] | int | None]:
-        """Yields what ``_documents`` does of one connection; ends with an error unless it has all."""
+        """Yield the items of one connection, as ``_parse_events`` returns them.
+
+        Raises GatewayUnreachable when the connection ends. A caller that has all its blocks stops iterating before
+        that.
+        """
         end = ("" if to is None else f"&to={to}") + filter_query(wanted)
         try:
             async with self._transport.open_stream(url, f"/v1/events?from={height}{end}") as response:
@@ -99,7 +111,8 @@ class EventStreams:
         except GatewayError as error:
             if not end or error.field not in ("to", "kind", "agent"):
                 raise
-            # A gateway of the first release knows no end, and gives all events.
+            # A gateway of the first release rejects these parameters. Request all events, and let the caller filter
+            # them.
             async for document in self._stream(url, height, None, EVERYTHING):
                 yield document
         except (aiohttp.ClientError, TimeoutError) as error:
@@ -112,10 +125,11 @@ class EventStreams:
 async def _documents(
     url: str, response: aiohttp.ClientResponse, limit: int
 ) -> AsyncGenerator[dict[str, Any] | int | None]:
-    """Yields the data of server-sent events, None for comments; lines may have any length up to that of an answer.
+    """Parse a response of server-sent events, whose lines may have up to ``limit`` bytes.
 
-    An id without data is the height up to which nothing else was wanted. Raises GatewayError when the node says why
-    there is no more.
+    Yields a dict for each block and None for a keep-alive comment. An id without data is yielded as an int: no block up
+    to that height matches the filter. Raises GatewayError if the node ends the stream with an error or sends malformed
+    data.
     """
     buffer, height = bytearray(), 0
     async for piece in response.content.iter_any():
@@ -126,6 +140,7 @@ async def _documents(
             if line.startswith(b"data: "):
                 try:
                     document = dict(json.loads(line[6:]))
+                    # Raises KeyError or TypeError unless the height is a number.
                     document["height"] += 0
                 except (ValueError, TypeError, KeyError) as error:
                     raise nonsense("/v1/events", "a JSON object with a height expected") from error
@@ -151,29 +166,34 @@ def filter_query(wanted: EventFilter) -> str:
 
 
 class _Following:
-    """Place of a reader in the blocks of a world, over all connections to its gateways.
+    """The position of a reader in a world's blocks, which persists across connections.
 
-    A new connection begins with the newest block that the reader has. So it shows at once whether the gateway has this
-    block, and the same one.
+    A new connection starts at the last block that the reader has already received. Its first item therefore shows
+    whether the gateway has that block, and whether the hash is the same.
     """
 
     def __init__(self, height: int, told: set[tuple[str, str]], *, has_gaps: bool = False):
         self._has_gaps = has_gaps
         self.lost_at: float | None = None
-        """Since when no gateway is followed."""
+        """The event loop time at which the connection was lost; None while connected."""
         self._next = height
-        self._newest = ""  # the hash of the block before the next; empty while there is none
+        self._newest = ""  # hash of the block before the next height; empty if unknown
         self._followed = ""
         self._told = told
 
     @property
     def resumes_at(self) -> int:
-        """The height from which to ask the next gateway."""
+        """The height to request from the next connection."""
         return self._next - 1 if self._newest else self._next
 
     def take(self, url: str, document: Mapping[str, Any] | int | None) -> bool:
-        """Returns whether a block is the next one; None is a sign of life. Raises a typed error for a wrong gateway."""
-        if isinstance(document, int):  # what is before it need not be looked through again after a break
+        """Advance past an item of the stream, and return whether it is a new block.
+
+        ``document`` is a block, a height up to which nothing matched the filter, or None for a keep-alive. Raises
+        NotAvailable if the gateway is behind, WrongWorld if it has a different block, and GatewayError if it skips a
+        block.
+        """
+        if isinstance(document, int):  # after a reconnect, the gateway need not search these heights again
             if document >= self._next:
                 self._next, self._newest = document + 1, ""
             return False
@@ -196,7 +216,7 @@ class _Following:
         return True
 
     def lose(self, url: str, error: AgentWorldError) -> float:
-        """Notes why a gateway is not followed, and returns for how many seconds none is."""
+        """Record and log a connection error, and return how many seconds the reader has been disconnected."""
         now = asyncio.get_running_loop().time()
         if self.lost_at is None:
             self.lost_at = now

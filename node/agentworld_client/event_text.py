@@ -1,4 +1,7 @@
-"""Events in words, for the command line, for models, and through ``hack/generate-wire-docs`` for the page."""
+"""Format events as sentences, for the command line and for language models.
+
+``hack/generate-wire-docs`` copies the templates to the web page.
+"""
 
 from __future__ import annotations
 
@@ -36,22 +39,25 @@ SENTENCES = {
     "proposal.applied": "applied proposal {proposal}",
     "proposal.rejected": "[{by} ]rejected proposal {proposal}: {reason}",
 }
-"""What stands in brackets is left out on the page, which has a column for who did it."""
+"""The sentence template for each event kind.
+
+The web page omits the bracketed parts, as it has a column for the actor.
+"""
 
 UNTOLD = ("step.started", "step.beat", "nonces.used", "module.state_updated", "module.rows_changed", "artifact.put")
-"""Events that come with every block or action, and the code of modules: they are told only when they are asked for."""
+"""Event kinds that are shown only on request, because they accompany every block or action, or contain module code."""
 
 
 def in_words(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
-    """Returns an event in words where there are some for its kind, else kind and payload.
+    """Format an event as a sentence, or as its kind and payload if no template fits.
 
-    ``text`` gets the name and the value of each field, and returns how it is written.
+    ``text`` formats one field, given its name and value.
     """
     if kind in SENTENCES and isinstance(payload, Mapping):
         if kind == "module.rolled_back" and not payload.get("to_version"):
             payload = {**payload, "to_version": "nothing"}
         which = f"{kind} by a module" if kind == "agent.left" and "module_id" in payload else kind
-        with suppress(KeyError):  # an event of another version has other fields
+        with suppress(KeyError):  # an event of another protocol version has different fields
             words = SENTENCES[which].replace("[", "").replace("]", "")
             return words.format_map({name: text(name, value) for name, value in payload.items()})
     return f"{kind} {text('', payload)}"

@@ -1,4 +1,8 @@
-"""Events of a world as programs read them: those of modules like those of the kernel."""
+"""Events as agent programs read them, and the filters and indexes that select them.
+
+An event that a module emits is wrapped in a ``module.emitted`` event in the ledger. ``Event.name`` and ``Event.data``
+unwrap it, so that programs can treat it like a built-in event.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,11 @@ __all__ = [
 
 @dataclass(frozen=True)
 class Event:
-    """Something that happened at a height; ``caused_by`` is the id of the action that it came of, or empty."""
+    """An event in the block at ``height``.
+
+    Most programs use ``name`` and ``data``; ``kind`` and ``payload`` are the raw form in the ledger. ``caused_by`` is
+    the id of the action that caused the event, or empty if no action did.
+    """
 
     event_id: int
     height: int
@@ -40,28 +48,31 @@ class Event:
 
     @classmethod
     def from_json(cls, event: Mapping[str, Any]) -> Event:
-        """Returns the event that a block of a gateway lists."""
+        """Create an event from an entry of ``events`` in a gateway's block document."""
         return cls(event["event_id"], event["tick"], event["kind"], event["payload"], event["caused_by"])
 
     @property
     def name(self) -> str:
-        """What happened, by the name that its module gave it, such as ``lake.caught``, or else by its kind."""
+        """The name under which a module emitted the event, such as ``lake.caught``, or else the built-in kind."""
         return str(self.payload["kind"]) if self.kind == MODULE_EMITTED else self.kind
 
     @property
     def data(self) -> Any:
-        """What is said about it: the payload that a module emitted, or else that of the event, with state decoded."""
+        """The payload that a module emitted, or else the event's own payload, with any module state decoded."""
         if self.kind == MODULE_STATE_UPDATED:
             return self.payload | {"state": module_state(bytes.fromhex(self.payload["state"]))}
         return self.payload["payload"] if self.kind == MODULE_EMITTED else self.payload
 
     def is_one_of(self, kinds: Collection[str]) -> bool:
-        """True when its name or its kind is among these; ``lake.*`` stands for all that begin so."""
+        """Return whether the event's name or kind matches one of ``kinds``.
+
+        A pattern such as ``lake.*`` is a prefix.
+        """
         return any(kind_matches(kind, name) for kind in kinds for name in (self.name, self.kind))
 
 
 def rows_of(block: Mapping[str, Any], kinds: Collection[str]) -> list[dict[str, Any]]:
-    """Returns the events of a block that are of some kinds as rows of a table: height, time, name, and what is said."""
+    """Return a block's events of the given kinds as flat rows: ``height``, ``time_ms``, ``event`` and the fields."""
     return build_table(row_parts_of(block, kinds))
 
 
@@ -80,47 +91,55 @@ def build_table(parts: Iterable[RowParts]) -> list[dict[str, Any]]:
 
 
 EventKeys = tuple[Collection[str], Collection[str]]
-"""Names of events, with what they begin with up to each dot, and ids of agents."""
+"""The keys of an event index: event names and their dotted prefixes (such as ``lake.``), and agent ids."""
 
 _ROLES = frozenset({"agent_id", "actor_id", "from", "to", "owner", "author", "approver"})
-"""The fields of events that hold the id of an agent."""
+"""The payload fields of built-in events that hold an agent id."""
 
 
 def concerned(kind: str, payload: Mapping[str, Any], actor: str | None = None) -> set[str]:
-    """Returns whom an event concerns: the ``actor`` whose action has caused it, and the agents that it names.
+    """Return the ids of the agents that an event concerns: the ``actor`` that caused it, and the agents that it names.
 
-    A module names an agent by its id anywhere in what it emits, so some of what is returned may be no agent.
+    A module can put an agent id anywhere in its payload. Every short string in it is therefore returned, even if it is
+    not the id of an agent.
     """
     found = [actor, *[payload[role] for role in _ROLES & payload.keys()]]
     if kind == MODULE_EMITTED:
         said = payload["payload"]
-        inner = [*said.values()] if isinstance(said, dict) else [said]  # names of fields are no agents
-        for value in inner:  # which grows meanwhile
+        inner = [*said.values()] if isinstance(said, dict) else [said]  # top-level field names are not ids
+        for value in inner:  # breadth-first: the list grows during the loop
             if isinstance(value, dict | list):
                 inner += [*value, *value.values()] if isinstance(value, dict) else value
         found += inner
-    return {name for name in found if isinstance(name, str) and len(name) < 64}  # as ids are
+    return {name for name in found if isinstance(name, str) and len(name) < 64}  # longer strings cannot be ids
 
 
 def actors_of(block: Mapping[str, Any]) -> dict[str, str]:
-    """Returns who has signed the actions of a block, by their ids."""
+    """Return a map from the id of each action in a block document to the id of the agent that signed it."""
     return {outcome["id"]: outcome["actor"] for outcome in block.get("outcomes", ())}
 
 
 @dataclass(frozen=True)
 class EventFilter:
-    """Which events somebody wants: those of some kinds, and what concerns an agent; all when neither is said."""
+    """Selects events by kind and by agent. The default filter matches every event.
+
+    ``kinds`` are event names, each of which may end with ``*``. ``agent`` selects the events that this agent has caused
+    or is named in. Raises InvalidField if ``agent`` is not a valid id.
+    """
 
     kinds: tuple[str, ...] = ()
     agent: str | None = None
 
     def __post_init__(self) -> None:
-        if self.agent is not None:  # or its events would be waited for for ever
+        if self.agent is not None:  # with an invalid id, the reader would wait forever
             check_id(self.agent, field="agent")
 
     @classmethod
     def of(cls, kinds: str, agent: str | None) -> EventFilter:
-        """Returns the filter of a request, whose kinds have commas between them."""
+        """Parse a filter from query parameters. ``kinds`` is a comma-separated list.
+
+        Raises InvalidField if a kind has a ``*`` anywhere but at its end.
+        """
         found = tuple([kind.strip() for kind in kinds.split(",") if kind.strip()])
         for kind in found:
             if "*" in kind[:-1]:
@@ -129,13 +148,16 @@ class EventFilter:
 
     @property
     def keys(self) -> EventKeys:
-        """What to look for in an ``index_of`` events: all that is wanted has one of each; where there is none, any."""
-        # A pattern is found by what it has up to its last dot.
+        """The event names and agent ids to look up in an index from ``index_of``.
+
+        Every matching event is indexed under one of the names and one of the ids. An empty set means no restriction.
+        """
+        # The index has only prefixes that end at a dot, so a pattern is cut back to its last dot.
         names = {kind[:-1].rpartition(".")[0] + "." if kind.endswith("*") else kind for kind in self.kinds}
         return frozenset() if "." in names else frozenset(names), frozenset(filter(None, [self.agent]))
 
     def takes(self, event: Mapping[str, Any], actor: str | None = None) -> bool:
-        """True for an event of a block that is wanted; an action of ``actor`` has caused it."""
+        """Return whether an event of a block document matches. ``actor`` is the agent whose action caused it."""
         if self.kinds and not self._has_wanted_kind(event):
             return False
         return self.agent in (None, actor) or self.agent in concerned(event["kind"], event["payload"], actor)
@@ -150,7 +172,10 @@ class EventFilter:
         return event["kind"] == MODULE_EMITTED and bool(self._kind_index.find(str(event["payload"]["kind"])))
 
     def block(self, block: dict[str, Any]) -> dict[str, Any] | None:
-        """Returns a block with the wanted events and the actions that caused them, None when it has no such events."""
+        """Reduce a block document to the matching events and the outcomes of the actions that caused them.
+
+        Returns None if no event matches. The default filter returns every block unchanged.
+        """
         if not self.kinds and self.agent is None:
             return block
         actors = actors_of(block)
@@ -164,7 +189,11 @@ EVERYTHING = EventFilter()
 
 
 def index_of(events: Iterable[tuple[str, Any, str | None]]) -> tuple[dict[str, list[int]], dict[str, list[int]]]:
-    """Returns the places of events, of each of which kind, payload and actor are given, by their ``EventKeys``."""
+    """Index events, given as (kind, payload, actor), by name and by agent.
+
+    Returns two maps to lists of event positions. The first is keyed by event names and their dotted prefixes, the
+    second by the ids of the agents concerned.
+    """
     names, agents = dict[str, list[int]](), dict[str, list[int]]()
     for place, (kind, payload, actor) in enumerate(events):
         for key in _beginnings(kind) if kind != MODULE_EMITTED else _beginnings(kind) + _beginnings(payload["kind"]):
@@ -176,11 +205,12 @@ def index_of(events: Iterable[tuple[str, Any, str | None]]) -> tuple[dict[str, l
 
 @functools.lru_cache(4096)
 def _beginnings(name: str) -> tuple[str, ...]:
+    """Return a name and each of its prefixes that ends with a dot."""
     return (name, *(name[: at + 1] for at, letter in enumerate(name) if letter == "."))
 
 
 def module_state(data: bytes) -> Value:
-    """Returns what a module keeps, decoded where it is CBOR, as the bytes that they are where it is not."""
+    """Decode the stored state of a module as CBOR. Return the bytes unchanged if they are not CBOR."""
     try:
         return decode_value(data)
     except MalformedEncoding:

@@ -1,9 +1,19 @@
-"""Submission of signed actions: each is retried until it is accepted or refused for good, and counts once.
+"""Exactly-once submission: retry each signed action until it is accepted or permanently refused.
 
-An action that may have been taken is only ever sent again as it is: it counts once. It is signed again only when a
-gateway has refused it because of its nonce, and the state shows that this nonce is spent, so that it can never be
-committed. From then on the new one stands for the old one, also when that is submitted again. Where the program's
-own later action came first, the refusal stands: the new one would follow what it was to come before.
+An action that may have been accepted is only ever resent unchanged, and the world deduplicates it by its id. It is
+signed again with a new nonce only if a gateway has refused its nonce and the state confirms that the nonce is spent, so
+that the original can never be committed. The new action then replaces the original, even if the caller submits the
+original again.
+
+There is one exception. If a later action of the same program has spent the nonce, the refusal is final, because signing
+again would reverse the order of the two actions.
+
+An ``ActionEnvelope`` is frozen, so the submission state is attached to it as attributes that are not part of the
+message:
+
+- ``_renewal``: the function that signs the action again, or the action that has replaced it.
+- ``_turns``: the ``Turns`` of the agent that signed it.
+- ``_may_be_committed``: whether an earlier request may have delivered it.
 """
 
 from __future__ import annotations
@@ -21,18 +31,21 @@ from agentworld_core.signing import key_id_of
 from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 
 RENEWALS = 20
-"""How often actions are signed again, while other programs of the same agent are always faster."""
+"""The maximum number of times that one submission signs actions again, if other programs keep using the nonces
+first.
+"""
 
 
 SignAgain = Callable[[ActionEnvelope, NonceWindow], ActionEnvelope]
-"""Returns an action with a nonce that its key has not used."""
+"""A function that returns a copy of an action, signed with a nonce that is free in the given window."""
 
 
 class Turns:
-    """Turns of an agent's submissions: each waits until few enough of those that were begun before it are under way.
+    """Starts the submissions of one agent in order, with at most ``AT_ONCE`` in flight.
 
-    Nodes wait a moment for earlier actions that are missing. So these must not be at home still, for want of a
-    connection, whatever gateways they take. ``first`` and ``last`` are the nonces that this program has signed.
+    A node waits only briefly for a missing earlier nonce. An earlier action must therefore not be queued for a free
+    connection while later ones are sent, even through a different client. ``first`` and ``last`` bound the current run
+    of consecutive nonces that this program has signed.
     """
 
     AT_ONCE = 64
@@ -42,18 +55,18 @@ class Turns:
         self._here: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        """A copy has submissions of its own, maybe in another process."""
+        """Return the state for pickling, without the semaphore: a copy limits its own submissions."""
         return {**vars(self), "_here": None}
 
     def here(self) -> asyncio.Semaphore:
-        """Returns what a submission holds while it is under way in this event loop."""
+        """Return the semaphore that a submission holds while it is in flight. Each event loop gets a new one."""
         loop = asyncio.get_running_loop()
         if self._here is None or self._here[0] is not loop:
             self._here = loop, asyncio.Semaphore(self.AT_ONCE)
         return self._here[1]
 
     def overtaken(self, nonce: int, used: NonceWindow) -> bool:
-        """True when the newest action that the world has taken is a later one of this very program."""
+        """Return whether the highest used nonce is above ``nonce`` and was signed by this program."""
         return nonce < used.next_free - 1 <= self.last and used.next_free - 1 >= self.first
 
 
@@ -74,20 +87,27 @@ def _nonce_is_taken_by_another(action: ActionEnvelope, result: dict[str, Any]) -
 
 
 def remember(action: ActionEnvelope, sign_again: SignAgain) -> ActionEnvelope:
-    """Returns the action, which from now on knows how it is signed again; a copy does not."""
+    """Attach the function that signs an action again if its nonce is spent, and return the action.
+
+    A copy of the action does not inherit the function.
+    """
     object.__setattr__(action, "_renewal", sign_again)
     return action
 
 
 def newest(action: ActionEnvelope) -> ActionEnvelope:
-    """Returns what stands for the action: itself, unless it was signed again."""
+    """Return the latest replacement of an action that was signed again, or else the action itself."""
     while isinstance(successor := getattr(action, "_renewal", None), ActionEnvelope):
         action = successor
     return action
 
 
 class Submission:
-    """Some actions on their way, and the result of each so far."""
+    """One batch of actions that is being submitted, with the latest result of each.
+
+    ``post`` sends actions to a gateway and returns their results. ``read`` returns the value of a state key. With
+    ``wait``, the gateway is asked to respond only after the commit.
+    """
 
     def __init__(
         self,
@@ -104,7 +124,11 @@ class Submission:
         self._results: list[dict[str, Any]] = []
 
     async def run(self, patience: float) -> list[dict[str, Any]]:
-        """Returns the results; ``patience`` is how long nothing may be taken before what was refused stays refused."""
+        """Submit the actions, retry the refused ones where that is safe, and return one result per action.
+
+        Actions that were refused with a retry delay are resent until none of them has been accepted for ``patience``
+        seconds.
+        """
         now = asyncio.get_running_loop().time
         self._results = await self._post(self._actions, self._wait)
         deadline = now() + patience
@@ -117,14 +141,19 @@ class Submission:
                 bearable = [pause for pause in pauses.values() if now() + pause <= deadline]
                 if not bearable:
                     return self._results
-                await asyncio.sleep(max(bearable))  # so that as many as possible go together
+                await asyncio.sleep(max(bearable))  # the longest delay lets the most actions share one request
                 again = list(pauses)
             await self._send(again)
             if not all(_pause(self._results[number]) for number in again):
                 deadline = now() + patience
 
     async def _send(self, numbers: Sequence[int]) -> None:
-        """Sends some of the actions again; when that fails as a whole, the results of the others are not lost."""
+        """Resend the actions at these indexes and store their results.
+
+        If the request fails, its error becomes the result of each of them, so that the results of the other actions are
+        not lost. The error is raised if there are no other actions.
+        """
+        # If the wait for a commit has already timed out once, do not wait again for the remaining actions.
         self._wait = self._wait and not any(result.get("status") == "pooled" for result in self._results)
         chosen = [self._actions[number] for number in numbers]
         try:
@@ -137,7 +166,7 @@ class Submission:
             self._results[number] = result
 
     def _refused_for_nonce(self) -> list[int]:
-        """Returns the places of the actions that were refused for their nonce, and that an ``Agent`` can sign again."""
+        """Return the indexes of the actions that were refused for their nonce and can be signed again."""
         return [
             number
             for number, (action, result) in enumerate(zip(self._actions, self._results, strict=True))
@@ -145,7 +174,10 @@ class Submission:
         ]
 
     async def _renew(self, numbers: Sequence[int]) -> bool:
-        """Signs those of the actions again whose nonces are spent; False when the state cannot be read."""
+        """Sign the actions at these indexes again, if the state confirms that their nonces are spent.
+
+        Returns False if the state cannot be read.
+        """
         used: dict[str, NonceWindow] = {}
         rules: Value = None
         is_open = False
@@ -158,18 +190,19 @@ class Submission:
                     used[key] = NonceWindow() if found is None else NonceWindow.from_value(found)
                     rules = await self._read(RulesRecord.KEY)
                 except AgentWorldError:
-                    return False  # the refusals stand, and are true
+                    return False  # the caller gets the refusals, which are accurate
             if "waiting" in _refusal(self._results[number]) or used[key].usable(action.nonce):
-                # Another action waits under this nonce, and either may be committed; or the state is that of a node
-                # which is behind the one that refused, and does not say yet what is free.
+                # Either another action with this nonce is in the mempool, and it is undecided which of the two will be
+                # committed. Or we have read the state of a node that lags behind the refusing one, so we do not know
+                # the free nonces yet.
                 is_open = True
                 continue
             in_order = rules is not None and RulesRecord.from_value(rules).number >= ORDERED_NONCES
             turns: Turns | None = getattr(action, "_turns", None)
             if in_order and turns is not None and turns.overtaken(action.nonce, used[key]):
-                object.__delattr__(action, "_renewal")  # the refusal stands
+                object.__delattr__(action, "_renewal")  # the refusal is final
                 continue
-            sign_again: SignAgain = getattr(action, "_renewal")  # noqa: B009 - no field of the message
+            sign_again: SignAgain = getattr(action, "_renewal")  # noqa: B009 - not a field of the message
             self._actions[number] = remember(sign_again(action, used[key]), sign_again)
             object.__setattr__(action, "_renewal", self._actions[number])
         if is_open:
@@ -178,18 +211,18 @@ class Submission:
 
 
 def unanswered(actions: Sequence[ActionEnvelope], error: AgentWorldError) -> list[dict[str, Any]]:
-    """Returns what stands in the place of the receipts of actions that a failed request had, and might have brought."""
+    """Return an error result for each action of a failed request. The actions may still have been delivered."""
     return [{"action_id": action.action_id, "error": error.as_dict()} for action in actions]
 
 
 def _refusal(result: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Returns what says why an action was refused, by the node or in a block; it has no code when it was not."""
+    """Return the part of a result that has the refusal ``code``: the node's error, or else the receipt itself."""
     refusal = result.get("error", result)
     return refusal if isinstance(refusal, dict) else {}
 
 
 def _pause(result: Mapping[str, Any]) -> float:
-    """Returns the seconds after which a refused action is to be sent again, 0 for one that was taken or is wrong."""
+    """Return the seconds to wait before resending an action, or 0 if it was accepted or permanently refused."""
     error = result.get("error")
     milliseconds = retry_after_ms(error) if isinstance(error, dict) else 0
     return max(milliseconds / 1000, SHORTEST_PAUSE) if milliseconds else 0.0

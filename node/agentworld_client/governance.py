@@ -1,7 +1,8 @@
-"""Governance client: publishes module code and takes proposals through their steps.
+"""Governance client: upload module code, and take proposals from creation to activation.
 
-Every step is an action of one agent, signed with a governance key, and therefore part of the ledger. Nothing here is
-trusted: the world checks each action when its turn comes.
+A proposal is created, checked in a dry run (the "shadow" step), approved with another governance key, and applied. Each
+step is an action that is signed with a governance key, and is therefore recorded in the ledger. The world does not
+trust this client: it validates each action when it executes it.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from agentworld_core.world.modules.state_records import (
 )
 from agentworld_core.world.state import Record
 
+# The maximum number of attempts to upload the missing pieces of a module's code.
 PUBLISH_ROUNDS = 5
 SHADOW_FAILED = "shadow_failed"
 
@@ -50,22 +52,29 @@ _R = TypeVar("_R", bound=Record)
 
 
 class Governor:
-    """One agent of governance in one world."""
+    """Submits governance actions as one agent, which must sign with a governance key.
+
+    Methods raise ActionNotTaken if the world refuses a step.
+    """
 
     def __init__(self, client: GatewayClient, agent: Agent):
         self._client = client
         self._agent = agent
 
     async def register(self) -> None:
-        """Makes the agent known to the world, unless it is."""
+        """Register the agent in the world. Do nothing if it is already registered."""
         await ConnectedAgent(self._client, self._agent).register()
 
     async def publish(self, code: bytes) -> str:
-        """Brings code onto the ledger and returns its content id; what is there already is not sent again."""
+        """Upload module code to the ledger in pieces, and return its content hash.
+
+        Pieces that the world already has are skipped. Raises ActionNotTaken or TimedOut if the upload is still
+        incomplete after several attempts.
+        """
         artifact = content_id(code)
         pieces = split_artifact(code)
         refused: ActionNotTaken | None = None
-        # A piece that overtakes another is refused; then the rest is sent again.
+        # The world refuses a piece that arrives out of order. The next round then resends the remaining pieces.
         for _ in range(PUBLISH_ROUNDS):
             record = await read_record(self._client, ArtifactRecord, artifact)
             if record is not None and record.complete:
@@ -81,10 +90,10 @@ class Governor:
         raise refused or TimedOut("the artifact is not whole yet", field="artifact", value=artifact)
 
     async def changes_for(self, manifest: dict[str, Value], *, activate: bool) -> dict[str, Value]:
-        """Returns the change set that registers a module, or upgrades the one that is active under its id.
+        """Return the change set that registers a module, or upgrades the active module with the same id.
 
-        A version that is registered already is only activated; InvalidField when that was with another manifest, or
-        without ``activate``.
+        With ``activate``, the change set also activates the module. A version that is already registered is only
+        activated. In that case, InvalidField is raised if it has a different manifest or ``activate`` is false.
         """
         found = parse_manifest(manifest)
         known = await read_record(self._client, RegistryRecord, found.module_id, found.version)
@@ -116,10 +125,11 @@ class Governor:
         return changes
 
     async def enact(self, code: bytes, manifest: dict[str, Value], *, approver: Agent) -> int:
-        """Puts a module into force in two or three blocks; returns the height of the last, after which it counts.
+        """Upload, propose, approve and activate a module, which takes two or three blocks.
 
-        This is for a world that one key governs: ``approver`` signs with it, too. Raises ActionNotTaken when a step is
-        refused, and then the rules are those from before.
+        Returns the height of the last of these blocks; the module is active after it. This is meant for a world with a
+        single governance key, with which ``approver`` also signs. Raises ActionNotTaken if a step is refused, in which
+        case the active modules are unchanged.
         """
         artifact = await read_record(self._client, ArtifactRecord, content_id(code))
         pieces = split_artifact(code)[0 if artifact is None else artifact.received :]
@@ -132,8 +142,9 @@ class Governor:
         return await self._enact_changes({"deactivate": [{"module_id": module_id, "reason": reason}]}, approver, [])
 
     async def _enact_changes(self, changes: dict[str, Value], approver: Agent, uploads: list[ActionEnvelope]) -> int:
+        """Commit the uploads, take a change set through all proposal steps, and return the height of the last step."""
         await self._commit([*uploads, await self._creation(changes)])
-        # Only now is it known which proposal is ours: another one may have come before it.
+        # The proposal's number is known only after the commit, because another proposal may have come first.
         number = await self._newest()
         step = {"proposal": number}
         steps = [
@@ -148,18 +159,18 @@ class Governor:
             raise
 
     async def propose(self, changes: Mapping[str, Value]) -> int:
-        """Makes a proposal on top of the world's present manifest and returns its number."""
+        """Create a proposal for a change set, based on the world's current manifest, and return its number."""
         await commit(self._client, await self._creation(dict(changes)))
         return await self._newest()
 
     async def _creation(self, changes: dict[str, Value]) -> ActionEnvelope:
-        """Returns the action that makes a proposal; InvalidField for changes that are none."""
+        """Sign the action that creates a proposal. Raise InvalidField if the change set is invalid."""
         parse_changes(changes)
         manifest = await read_record(self._client, ManifestRecord) or ManifestRecord()
         return self._agent.act(PROPOSAL_CREATE, {"base": manifest.hash, "changes": changes})
 
     async def _newest(self) -> int:
-        """Returns the number of this agent's last proposal."""
+        """Return the number of this agent's latest proposal. Raise NotFound if the node shows none."""
         count = await read_record(self._client, ProposalCount) or ProposalCount()
         for number in range(count.next - 1, 0, -1):
             record = await read_record(self._client, ProposalRecord, number)
@@ -168,7 +179,7 @@ class Governor:
         raise NotFound("the proposal is committed, but the node does not show it yet", remedy="list the proposals")
 
     async def shadow(self, number: int) -> dict[str, Any]:
-        """Has the world check a proposal without applying it, and returns its report; ``status`` is ok or failed."""
+        """Run a proposal as a dry run, and return the report, whose ``status`` is ``ok`` or ``failed``."""
         try:
             await self._take(PROPOSAL_SHADOW, {"proposal": number})
         except ActionNotTaken as error:
@@ -177,35 +188,38 @@ class Governor:
         return (await self.proposal(number)).report
 
     async def approve(self, number: int) -> None:
-        """Approves a proposal of another governance key."""
+        """Approve a proposal that was created with another governance key."""
         await self._take(PROPOSAL_APPROVE, {"proposal": number})
 
     async def apply(self, number: int) -> None:
-        """Puts an approved proposal into force."""
+        """Apply an approved proposal, which activates its changes."""
         await self._take(PROPOSAL_APPLY, {"proposal": number})
 
     async def reject(self, number: int, reason: str) -> None:
-        """Closes a proposal for good."""
+        """Reject a proposal, which closes it permanently."""
         await self._take(PROPOSAL_REJECT, {"proposal": number, "reason": reason})
 
     async def proposal(self, number: int) -> ProposalRecord:
-        """Returns a proposal as it is now; raises NotFound."""
+        """Return the current record of a proposal. Raise NotFound if it does not exist."""
         return await read_proposal(self._client, number)
 
     async def changes(self, number: int) -> dict[str, Value]:
-        """Returns what an open proposal would change, nothing for a closed one."""
+        """Return the change set of an open proposal, or an empty dict for a closed one."""
         return await read_changes(self._client, number)
 
     async def _take(self, kind: str, payload: Mapping[str, Value]) -> None:
         await commit(self._client, self._agent.act(kind, payload))
 
     async def _commit(self, actions: list[ActionEnvelope]) -> int:
-        """Returns the height of the last action when all are committed; ActionNotTaken for the first one refused."""
+        """Submit actions, wait until all are committed, and return the height of the last one.
+
+        Raises ActionNotTaken for the first action that is refused.
+        """
         height = 0
         for action, answer in zip(actions, await submit_all(self._client, actions, wait=True), strict=True):
             if "error" in answer:
                 raise ActionNotTaken(answer["error"]["code"], str(answer["error"]["message"]))
-            # A block that brings code takes its time.
+            # A block that contains module code can take longer than the gateway waits, so keep waiting for it.
             receipt = answer if answer["status"] == "committed" else await commit(self._client, action)
             if not receipt["ok"]:
                 raise ActionNotTaken(receipt["code"], receipt["message"])
@@ -214,9 +228,9 @@ class Governor:
 
 
 def manifest_for(code: bytes, given: Mapping[str, Value]) -> dict[str, Value]:
-    """Returns the manifest of this code, with its ``wasm_hash`` filled in where it was left out.
+    """Validate a module's manifest against its code, and return it with ``wasm_hash`` filled in.
 
-    Raises InvalidField for a manifest that no world would take, or for other code, and for code of a wrong size.
+    Raises InvalidField if the manifest is invalid or names a different hash, or if the code is empty or too large.
     """
     if not 0 < len(code) <= MAX_ARTIFACT_BYTES:
         raise InvalidField(f"must have 1 to {MAX_ARTIFACT_BYTES} bytes", field="code", value=len(code))
@@ -228,15 +242,16 @@ def manifest_for(code: bytes, given: Mapping[str, Value]) -> dict[str, Value]:
 
 
 def new_manifests(changes: dict[str, Value]) -> list[dict[str, Value]]:
-    """Returns the manifests that a change set registers, whether they are right or not."""
+    """Return the manifests that a change set registers or upgrades to, without validating them."""
     found = parse_changes(changes) if changes else None
     return [] if found is None else [item.manifest for item in (*found.register, *found.upgrade)]
 
 
 def doubtful_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
-    """Returns a warning, as path and message, for each subscription of modules that is probably a mistake.
+    """Return a warning, with ``path`` and ``message``, for each module subscription that is probably a mistake.
 
-    A shadow report is part of the ledger and says the same for ever, so it cannot say this.
+    These are wildcard subscriptions to actions, and subscriptions to built-in events that do not exist. The dry run
+    cannot report them, because its report is part of the ledger and must never change.
     """
     given = list(manifests)
     families = [
@@ -248,7 +263,7 @@ def doubtful_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]
 
 
 def unheard_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
-    """Returns a warning, as path and message, for each subscription of modules to events that no world has."""
+    """Return a warning, with ``path`` and ``message``, for each subscription to a nonexistent built-in event."""
     found = []
     for manifest, stage, kind in _subscribed_kinds(manifests):
         if stage == POST_EVENT and is_unknown_kernel_event(kind):
@@ -259,9 +274,9 @@ def unheard_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]
 
 
 def _subscribed_kinds(manifests: Iterable[dict[str, Value]]) -> Iterator[tuple[ModuleManifest, str, str]]:
-    """Yields each kind that modules subscribe to, with its manifest and stage."""
+    """Yield the manifest, stage and kind of each subscription. Invalid manifests are skipped."""
     for document in manifests:
-        with suppress(InvalidField):  # the shadow names what is wrong with a manifest
+        with suppress(InvalidField):  # the dry run reports an invalid manifest
             manifest = parse_manifest(document)
             yield from ((manifest, item.stage, kind) for item in manifest.subscriptions for kind in item.kinds)
 
@@ -271,18 +286,21 @@ def _warning(manifest: ModuleManifest, message: str) -> dict[str, str]:
 
 
 async def read_value(client: GatewayClient, key: bytes) -> Value:
-    """Returns what the head's state holds under a key, as the node says it; None when that is nothing."""
+    """Return the decoded value of a key in the node's latest state, or None if the key does not exist."""
     return await client.value(key.decode())
 
 
 async def read_record(client: GatewayClient, kind: type[_R], *names: str | int) -> _R | None:
-    """Returns a record of the head's state, as the node says it; None when there is none with these names."""
+    """Read a record of type ``kind`` from the node's latest state, or return None if it does not exist.
+
+    ``names`` are the parts of the record's key, such as a module id and a version.
+    """
     value = await read_value(client, kind.key(*names))
     return None if value is None else kind.from_value(value)
 
 
 async def read_proposal(client: GatewayClient, number: int) -> ProposalRecord:
-    """Returns a proposal as the node has it; raises NotFound."""
+    """Read the record of a proposal from the node. Raise NotFound if it does not exist."""
     proposal = await read_record(client, ProposalRecord, number)
     if proposal is None:
         raise NotFound("there is no such proposal", field="proposal", value=number)
@@ -290,6 +308,6 @@ async def read_proposal(client: GatewayClient, number: int) -> ProposalRecord:
 
 
 async def read_changes(client: GatewayClient, number: int) -> dict[str, Value]:
-    """Returns what an open proposal would change, as the node has it; nothing for a closed one."""
+    """Read the change set of an open proposal from the node. Return an empty dict for a closed one."""
     record = await read_record(client, ChangesRecord, number)
     return {} if record is None else record.changes

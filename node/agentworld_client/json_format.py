@@ -1,4 +1,4 @@
-"""JSON form of messages and state values, shared by the HTTP API and the command line."""
+"""Convert messages and state values to JSON, for the HTTP API and the command line."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from agentworld_core.messages import BlockBundle, Receipt, WorldEvent
 
 
 def document(value: Any) -> Any:
-    """Returns the JSON form of a message: an object of its fields; bytes become hex, lists stay lists."""
-    if isinstance(value, str | int):  # most values are; to find out that they are nothing else takes longest
+    """Convert a message or state value to JSON types: dataclasses become objects, bytes hex, and tuples lists."""
+    if isinstance(value, str | int):  # the common case comes first, because the other checks are slow
         return value
     if isinstance(value, bytes):
         return value.hex()
@@ -27,7 +27,7 @@ def document(value: Any) -> Any:
 
 
 def receipt_document(receipt: Receipt) -> dict[str, Any]:
-    """Returns what a gateway answers about a committed action; ``ok`` false means that it was executed and refused."""
+    """Return the JSON receipt of a committed action. ``ok`` is false if the world refused it during execution."""
     return {
         "action_id": receipt.action_id,
         "status": "committed",
@@ -41,7 +41,7 @@ def receipt_document(receipt: Receipt) -> dict[str, Any]:
 
 
 def events_document(bundle: BlockBundle, events: Iterable[WorldEvent], receipts: Iterable[Receipt]) -> dict[str, Any]:
-    """Returns a block with its events and what became of its actions, as followers of a gateway get it."""
+    """Return the JSON document of a block in the event stream: its header, its events and its action outcomes."""
     block = lazy_events_document(bundle, events, receipts)
     return block | {"events": list(block["events"])}
 
@@ -75,7 +75,7 @@ def lazy_events_document(
 
 
 def _event_document(event: WorldEvent) -> dict[str, Any]:
-    """Return the same as ``document``, without its search for the fields, which is slow for thousands of events."""
+    """Convert an event like ``document``, but without reflection, which is slow for thousands of events."""
     return {
         "event_id": event.event_id,
         "tick": event.tick,

@@ -1,4 +1,4 @@
-"""Key files of agents and operators: PKCS#8 Ed25519, readable by their owner alone."""
+"""Generate, load and save private key files: Ed25519 in PKCS#8 format, readable only by their owner."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ __all__ = ["generate", "load", "save"]
 
 
 def generate() -> Ed25519Signer:
-    """Returns the signer of a new key, drawn from the system's randomness."""
+    """Generate a new Ed25519 key from the system's random source, and return its signer."""
     return Ed25519Signer(secrets.token_bytes(32))
 
 
 def load(path: Path | str, *, parse: Callable[..., Ed25519Signer] = Ed25519Signer.from_pem) -> Ed25519Signer:
-    """Returns the signer of a key file; NotFound or InvalidField says what is wrong with it."""
+    """Load a PEM key file and return its signer.
+
+    Raises NotFound if the file does not exist, and InvalidField if it is unreadable or is not a valid key.
+    """
     path = Path(path)
     try:
         return parse(path.read_bytes(), field=str(path), file=shlex.quote(str(path)))
@@ -32,7 +35,10 @@ def load(path: Path | str, *, parse: Callable[..., Ed25519Signer] = Ed25519Signe
 
 
 def save(signer: Ed25519Signer, path: Path | str, *, overwrite: bool = False) -> None:
-    """Writes a key file with mode 0600, durably; overwrites one only on request."""
+    """Write a key file atomically and durably with mode 0600, creating parent directories.
+
+    Raises InvalidField if the file cannot be written, or if it exists and ``overwrite`` is false.
+    """
     path = Path(path)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -14,8 +14,8 @@ from agentworld_core.world.modules.state_records import ActiveRecord, RegistryRe
 async def choose_version(client: GatewayClient, manifest: Mapping[str, Value], *, is_placeholder: bool) -> str:
     """Return the version to publish a module under: one that it already has in the world, or else a free one.
 
-    The manifest's own version is used if it is free. With ``is_placeholder`` nobody has chosen that version, as for
-    Python rules, so it is used only for the first version of a module.
+    The manifest's own version is used if it is free. ``is_placeholder`` means that the author did not choose that
+    version, as with Python rules, so it is used only for the first version of a module.
     """
     module_id, version = str(manifest["module_id"]), str(manifest["version"])
     registered = await _read_manifests(client, module_id)

@@ -1,4 +1,4 @@
-"""What a proposal would change for clients: actions, events and their fields that are new, gone or other."""
+"""Describe how a proposal would change a world's API: added, removed and changed actions, events and fields."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from agentworld_core.world.modules.state_records import ActiveRecord, PreviousRe
 
 
 async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) -> list[str]:
-    """Returns in sentences how the modules of a proposal describe themselves otherwise than those in force."""
+    """Return one sentence for each way in which a change set alters the actions, events or tables of modules."""
     if not changes:
         return []
     found, lines = parse_changes(changes), []
@@ -45,7 +45,10 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
 
 
 async def _said(client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None) -> Mapping[str, Any]:
-    """Returns what a version says of itself, one that is registered or that the changes bring; nothing for none."""
+    """Return the description of a module version that is registered or is part of ``changes``.
+
+    The result is empty if ``version`` is empty. Raises NotFound for an unknown version.
+    """
     if not version:
         return {}
     brought = (*changes.register, *changes.upgrade) if changes else ()
@@ -58,6 +61,7 @@ async def _said(client: GatewayClient, module_id: str, version: str, changes: Ch
 
 
 def _differences(what: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a sentence for each difference between two sets of payload schemas. ``noun`` is "action" or "event"."""
     for kind in sorted({*old, *new}):
         had, has = (one.get(kind, {}).get("properties") for one in (old, new))
         if kind not in new:

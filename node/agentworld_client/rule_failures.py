@@ -43,7 +43,7 @@ class RuleFailed(AgentWorldError):
 
 
 class RuleFailedWarning(RuntimeWarning):
-    """A rule has failed in a world without ``strict=True``. The attributes are those of RuleFailed."""
+    """A rule has failed in a world without ``strict=True``. It has the same attributes as RuleFailed."""
 
     def __init__(self, message: str, failures: Sequence[RuleFailure] = (), receipts: Sequence[Receipt] = ()):
         super().__init__(message)

@@ -1,6 +1,7 @@
-"""Status document that a node has signed with its network identity, for who acts on what it says.
+"""Sign a node's status document with its network identity, and verify the signature.
 
-Plain HTTP does not tell who answers. The nonce of the request keeps an answer from counting twice.
+Plain HTTP does not authenticate the responder, but the operator and the supervisor act on the status. The signature
+also covers a nonce from the request, which prevents replay.
 """
 
 from __future__ import annotations
@@ -18,17 +19,17 @@ _DOMAIN = b"agentworld/v1/status\0"
 
 
 def sign_status(document: dict[str, Any], nonce: str, identity: Signer) -> dict[str, str]:
-    """Returns the status document as a signed text, with the key that has signed it."""
+    """Return the signed form of a status document: its JSON text, the node's public key and the signature."""
     text = json.dumps(document)
     signature = identity.sign(_signed_bytes(text, nonce))
     return {"signed": text, "public_key": identity.public_key.hex(), "signature": signature.hex()}
 
 
 def open_status(answer: dict[str, Any], nonce: str) -> tuple[dict[str, Any], str]:
-    """Returns the status document of an answer, and the peer id that has signed it.
+    """Verify a signed status response against the request's nonce, and return the document and the signer's peer id.
 
-    A node of an older release signs nothing: then the answer is the document, and the peer id is empty. Raises
-    InvalidSignature when the signature does not verify or belongs to another node than the document names.
+    A node of an older release does not sign. Its response is returned unchanged, with an empty peer id. Raises
+    InvalidSignature if the signature is invalid, or if the signer is not the node that the document names.
     """
     if "signed" not in answer:
         return answer, ""

@@ -1,4 +1,7 @@
-"""Source port of auditors: a node's gateway, a data folder or an archive; none of them is trusted."""
+"""The interface through which audit tools read a world from a gateway, data directory, archive or bucket.
+
+No source is trusted. Callers verify the data that it returns.
+"""
 
 from __future__ import annotations
 
@@ -20,32 +23,35 @@ class Tip:
 
 
 class WorldSource(Protocol):
-    """Reads one world. What is not there raises an error whose code ends in ``not_found``."""
+    """Read access to one world. For a missing item, methods raise an error whose code ends in ``not_found``."""
 
     async def genesis(self) -> Genesis:
-        """Returns the genesis document."""
+        """Return the genesis document."""
         ...
 
     async def tip(self) -> Tip | None:
-        """Returns what the source claims to be the newest block, None before the first."""
+        """Return the latest block that the source claims to have, or None before the first block."""
         ...
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
-        """Returns consecutive blocks from a height on, with batches and certificates; empty behind the last."""
+        """Return up to ``limit`` consecutive blocks from height ``start``, with their batches and certificates.
+
+        The result is empty if ``start`` is beyond the latest block.
+        """
         ...
 
     async def block(self, block: str | int) -> BlockBundle:
-        """Returns the block of a height or hash."""
+        """Return a block by height or hash."""
         ...
 
     async def height_of_action(self, action_id: str) -> int | None:
-        """Returns the height at which the source claims an action to be committed, None while it only waits."""
+        """Return the height of the block that contains an action, or None while the action is in the mempool."""
         ...
 
     async def directory(self, epoch: int | None = None) -> Directory:
-        """Returns a directory epoch, the latest by default."""
+        """Return the membership directory of an epoch, by default the latest."""
         ...
 
     async def blob(self, content_hash: str) -> bytes:
-        """Returns the bytes of a content id, checked against it."""
+        """Return the blob with a content hash, after verifying the hash."""
         ...

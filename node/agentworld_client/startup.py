@@ -1,6 +1,7 @@
-"""The answer of a node that is still loading its data directory, as the supervisor and the operator read it.
+"""The response of a node that is still loading its data directory, as the supervisor and the operator read it.
 
-Until such a node has a status, it answers every request with the error ``not_available`` and one of these reasons.
+Until such a node has a status, it responds to every request with the error ``not_available`` and the reason
+``starting`` or ``startup_stalled``.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ class Startup:
     is_stalled: bool = False
 
     def to_error(self) -> NotAvailable:
-        """Return the error with which the node answers."""
+        """Return the error with which a node responds to requests during this task."""
         return NotAvailable(_PREFIX + self.description, reason=STARTUP_STALLED if self.is_stalled else STARTING)
 
     @staticmethod
     def from_error(error: AgentWorldError) -> Startup | None:
-        """Read the answer of a starting node; return None for any other error."""
+        """Parse the error response of a starting node. Return None for any other error."""
         if error.reason not in (STARTING, STARTUP_STALLED):
             return None
         description = error.message.removeprefix(_PREFIX)[:_MAX_DESCRIPTION_CHARACTERS]

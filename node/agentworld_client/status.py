@@ -1,6 +1,8 @@
-"""Status document of a node (``GET /v1/status``): nodes write it, and the homes of a world act on it.
+"""The status document of a node (``GET /v1/status``), and summaries of the statuses of several nodes.
 
-Each field of the dataclasses says where it stands in the document and how it is read, so that both ways agree.
+Nodes write the document, and the operator and the supervisor act on it. Each dataclass field declares its JSON path and
+its parser, so that writing and reading cannot disagree. Parsing never fails: a missing or malformed value becomes the
+field's default, and texts and lists are truncated, because the node may be old or faulty.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from agentworld_core.membership.directory import is_quorum, quorum_weight
 from agentworld_core.messages import Directory
 
 IN_SYNC, LAGGING, SYNCING = "in_sync", "lagging", "syncing"
-"""States of a node's sync: at the head, behind it, or without an answer from any peer yet."""
+"""A node's sync states: at the head, behind the head, or still waiting for the first response from a peer."""
 
 # Values of ``sync.reason`` that the operator and the supervisor recognize. Version 0.1.0 uses the same texts.
 STOPPING = "stopping"
@@ -26,7 +28,7 @@ NO_PEER = "no peer is connected"
 NOT_COMPARED = "it has not compared its revocations with a quorum of the members yet"
 
 NEARLY_FULL_PERCENT = 80
-"""From here on a volume should grow: that takes a while, and blocks come on meanwhile."""
+"""The disk usage at which a volume should be enlarged. Resizing takes time, and new blocks keep arriving."""
 
 _MAX_ITEMS = 4096
 _MAX_NAME, _MAX_SENTENCE = 256, 1024
@@ -36,16 +38,16 @@ _T = TypeVar("_T")
 
 
 def _said(read: Callable[[object], _T], place: str = "", *, nullable: bool = False) -> _T:
-    """Returns a field of the document that stands at ``place``, such as ``sync.lag``; by default at its own name.
+    """Declare a dataclass field that is stored at a JSON path such as ``sync.lag``, by default at the field's name.
 
-    ``read`` checks what a node says; of nothing, and of what makes no sense, it makes the field's default. An empty
-    text is written as null where the field is ``nullable``.
+    ``parse`` validates the node's value, and returns the field's default for a missing or malformed one. If the field
+    is ``nullable``, an empty string is written as null.
     """
     return dataclasses.field(default=read(None), metadata={"read": read, "place": place, "nullable": nullable})
 
 
 def _part(kind: Callable[..., _T]) -> Callable[[object], _T]:
-    """Returns the reader of a dataclass whose fields are ``_said``."""
+    """Return a parser for a dataclass whose fields are declared with ``_json_field``."""
 
     def read(value: object) -> _T:
         fields: tuple[dataclasses.Field[Any], ...] = dataclasses.fields(kind)  # type: ignore[arg-type]
@@ -59,6 +61,7 @@ def _place(field: dataclasses.Field[Any]) -> str:
 
 
 def _at(value: object, place: str) -> object:
+    """Return the value at a dotted path in nested JSON objects, or None if there is none."""
     for name in place.split("."):
         value = value.get(name) if isinstance(value, Mapping) else None
     return value
@@ -121,7 +124,7 @@ def _progress(value: object) -> ProgressVerdict | None:
 
 @dataclass(frozen=True, kw_only=True)
 class Head:
-    """Newest block that a node has committed; ``signers`` is the number of votes in its certificate."""
+    """The latest block that a node has committed. ``signers`` is the number of votes in its certificate."""
 
     height: int = _said(_number)
     block_hash: str = _said(_hash)
@@ -133,7 +136,7 @@ class Head:
 
 @dataclass(frozen=True, kw_only=True)
 class Epoch:
-    """Directory epoch, and the first height at which it is in force."""
+    """An epoch of the membership directory, and the first height at which it is active."""
 
     epoch: int = _said(_number)
     hash: str = _said(_hash)
@@ -146,7 +149,10 @@ def _pending(value: object) -> Epoch | None:
 
 @dataclass(frozen=True, kw_only=True)
 class EvidenceSummary:
-    """Proof that a validator signed two different votes; a block hash is None where that vote was for no block."""
+    """A summary of the evidence that a validator signed two conflicting votes.
+
+    A block hash is None if that vote was for no block.
+    """
 
     hash: str = _said(_hash)
     validator_id: str = _said(_text)
@@ -165,7 +171,10 @@ def _evidence(value: object) -> tuple[EvidenceSummary, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class MemberRevocations:
-    """Whether a member knows the same revocations (``in_sync``, ``diverged``, ``silent``, ``rejected``), since when."""
+    """The result of comparing revocations with one member.
+
+    ``state`` is ``in_sync``, ``diverged``, ``silent`` (unresponsive) or ``rejected``, and has held since ``since_ms``.
+    """
 
     node_id: str = _said(_text)
     state: str = _said(_text)
@@ -178,25 +187,25 @@ def _members(value: object) -> tuple[MemberRevocations, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class Reconciliation:
-    """Latest comparison of the members' revocations that this node has made; times are 0 when it has made none."""
+    """A node's latest comparison of its revocations with those of the other members. Times are 0 before the first."""
 
     compared_ms: int = _said(_number)
     next_ms: int = _said(_number)
     members: tuple[MemberRevocations, ...] = _said(_members)
     merged: int = _said(_number)
-    """How many revocations this node learned by it."""
+    """The number of revocations that this node learned from the comparison."""
 
     def named(self, state: str) -> tuple[str, ...]:
-        """Returns the members in a state."""
+        """Return the ids of the members whose comparison ended in ``state``."""
         return tuple(member.node_id for member in self.members if member.state == state)
 
 
 @dataclass(frozen=True, kw_only=True)
 class MemberSeen:
-    """Another member as a node sees it; ``height`` is that of the last head heard from it.
+    """A node's view of another member. ``height`` is the last head that the member announced.
 
-    It is ``in_step`` while it can be counted on to vote: it is there, has a key that is not revoked, and has all blocks
-    but those of the last seconds.
+    ``in_step`` means that the member can be relied on to vote: it is reachable, has an unrevoked key, and lags by at
+    most a few seconds.
     """
 
     node_id: str = _said(_text)
@@ -228,7 +237,7 @@ def _proposals(value: object) -> tuple[OpenProposal, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class LastAlert:
-    """An alert that is not over: the node that it is about, its code, and when it was raised last."""
+    """An unresolved alert: the node that it concerns, its code, and the time when it was last raised."""
 
     node_id: str = _said(_text)
     code: str = _said(_text)
@@ -241,7 +250,7 @@ def _last_alerts(value: object) -> tuple[LastAlert, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class SinkState:
-    """One sink of a node, and why it does not take alerts now; an empty ``error`` when it does."""
+    """The state of one alert sink of a node. ``error`` says why deliveries fail, and is empty if they succeed."""
 
     name: str = _said(_text)
     error: str = _said(_sentence)
@@ -253,9 +262,10 @@ def _sinks(value: object) -> tuple[SinkState, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class ReplayState:
-    """Replay of a node's dead letters: its record, and the term of who ran it last; times are 0 for never.
+    """The state of the periodic replay of a node's dead letters (undelivered alerts).
 
-    ``next_ms`` is 0 while there is nothing to replay.
+    ``last_ms`` is 0 if no replay has run, and ``next_ms`` is 0 while there is nothing to replay. ``term`` is the lease
+    term of the node that ran the last replay.
     """
 
     last_ms: int = _said(_number)
@@ -264,12 +274,15 @@ class ReplayState:
     replayed: int = _said(_number)
     term: int = _said(_number)
     decision: str = _said(_sentence)
-    """What the advisor did last; empty without one."""
+    """The advisor's latest decision; empty if there is no advisor."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class AlertsState:
-    """Alerts of a node, counted once for each sink: accepted = delivered + pending + dead + dropped."""
+    """A node's alert counters, in which an alert counts once per sink.
+
+    Invariant: accepted = delivered + pending + dead + dropped.
+    """
 
     accepted: int = _said(_number)
     delivered: int = _said(_number)
@@ -283,13 +296,13 @@ class AlertsState:
 
     @property
     def refusing(self) -> tuple[str, ...]:
-        """The sinks that do not take alerts now."""
+        """The names of the sinks to which deliveries currently fail."""
         return tuple(sink.name for sink in self.sinks if sink.error)
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeStatus:
-    """State of a node in its own words; empty texts, zeros and None stand for what it does not know or say."""
+    """The status that a node reports about itself. An empty string, zero or None means unknown or not reported."""
 
     world_id: str = _said(_text)
     node_id: str = _said(_text)
@@ -297,22 +310,22 @@ class NodeStatus:
     peer_id: str = _said(_text)
     version: str = _said(_text)
     rules: int = _said(_number)
-    """The newest rules of worlds that it knows; those of earlier releases do not say it."""
+    """The highest protocol version that the node supports; earlier releases do not report it."""
     data_format: int = _said(_number)
     """The format of its data directory; 0.1.0 does not report it."""
     genesis_hash: str = _said(_hash)
     uptime_ms: int = _said(_number)
     head: Head = _said(_part(Head))
     first_height: int = _said(_number)
-    """The first block that the node has itself; it asks its peers for earlier ones."""
+    """The first block that the node stores. It fetches earlier blocks from its peers."""
     directory: Epoch = _said(_part(Epoch))
-    """The epoch in force at the next height."""
+    """The membership directory that is active at the next height."""
     pending: Epoch | None = _said(_pending, "pending_directory")
-    """The epoch that a block has announced."""
+    """The next membership directory, if a block has announced one."""
     revoked_set_hash: str = _said(_hash, "revocations.set_hash")
     revoked: tuple[str, ...] = _said(_key_ids, "revocations.key_ids")
     checkpoint_ms: int = _said(_number, "revocations.checkpoint_ms")
-    """When the node last signed what it knows of revocations."""
+    """The time when the node last signed a checkpoint of its revocations."""
     reconciliation: Reconciliation = _said(_part(Reconciliation), "revocations.reconciliation")
     active_key_id: str = _said(_key_id, "signing.active_key_id", nullable=True)
     available_key_ids: tuple[str, ...] = _said(_key_ids, "signing.available_key_ids")
@@ -324,38 +337,38 @@ class NodeStatus:
     sync_reason: str = _said(_sentence, "sync.reason", nullable=True)
     lag: int = _said(_number, "sync.lag")
     regaining: bool = _said(_flag, "sync.regaining")
-    """Whether it takes blocks that no node has any more from the bucket."""
+    """Whether the node is restoring blocks from the bucket because no peer has them."""
     network_height: int = _said(_number, "sync.network_height")
     progress: ProgressVerdict | None = _said(_progress, "consensus")
     beat_problem: str = _said(_sentence, "proposer.beat_problem")
     """Why the next beat is postponed; empty if it is not."""
     action_problem: str = _said(_sentence, "proposer.action_problem")
-    """Why the leader set an action aside in the last five minutes; empty if it did not."""
+    """Why the sequencer set an action aside in the last five minutes; empty if it did not."""
     mempool_actions: int = _said(_number, "mempool.actions")
     connected_peers: tuple[str, ...] = _said(_texts, "peers.connected")
     expected_peers: int = _said(_number, "peers.expected")
     members: tuple[MemberSeen, ...] = _said(_members_seen)
-    """The other members of the directory in force; nodes of earlier releases name none."""
+    """The other members of the active membership directory; earlier releases report none."""
     storage_state: str = _said(_text, "storage.state")
     storage_used_percent: int = _said(_number, "storage.used_percent")
-    """How full the disk with the data folder is; 0 when that is not known."""
+    """The usage of the disk that holds the data directory; 0 if unknown."""
     storage_checked: bool = _said(_flag, "storage.checked")
-    """Whether the node has read all that it should have since its start, and found it whole."""
+    """Whether the node has checked all the data that it should have since it started, and found it intact."""
     storage_missing: int = _said(_number, "storage.missing")
-    """How many blocks and blobs it fetches from others, because it should have them."""
+    """The number of blocks and blobs that the node should have and is still fetching."""
     bucket_complete: bool = _said(_flag, "storage.bucket_complete")
-    """Whether the bucket of the object store has all that the node has."""
+    """Whether the bucket has all the data that the node has."""
     bucket_problem: str = _said(_sentence, "storage.bucket_problem")
     bucket_keys: bool = _said(_flag, "storage.bucket_keys")
-    """Whether it has the keys of the world too, encrypted for people."""
+    """Whether the bucket also has an encrypted key backup."""
     bucket_complete_ms: int = _said(_number, "storage.bucket_complete_ms")
-    """When it was last seen to have all."""
+    """The time when the bucket was last seen to be complete."""
     bucket_height: int = _said(_number, "storage.bucket_height")
-    """The last block up to which it has all."""
+    """The height up to which the bucket is complete."""
     bucket_late: str = _said(_sentence, "storage.bucket_late")
-    """Why the node's newest blocks are not there, though the bucket takes them."""
+    """Why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
     state_bytes: int = _said(_number, "state.bytes")
-    """The size of the world's state, as its limit counts it."""
+    """The size of the world's state, as counted toward its limit."""
     state_limit_bytes: int = _said(_number, "state.limit_bytes")
     """The maximum state size; 0 before protocol version 4."""
     open_proposals: tuple[OpenProposal, ...] = _said(_proposals)
@@ -364,12 +377,12 @@ class NodeStatus:
 
     @property
     def in_sync(self) -> bool:
-        """True when the node is at the head as far as it knows."""
+        """Whether the node is at the head of the chain, as far as it knows."""
         return self.sync_state == IN_SYNC
 
     @property
     def awaits_quorum(self) -> bool:
-        """True when the node has all blocks that it knows of, and is out of sync only because it reaches no quorum."""
+        """Whether the node has all known blocks, and is out of sync only because it cannot reach a quorum."""
         return self.lag == 0 and self.sync_reason.startswith((NO_PEER, NOT_COMPARED))
 
     @property
@@ -380,21 +393,21 @@ class NodeStatus:
 
     @property
     def nearly_full(self) -> bool:
-        """True when the node needs a larger disk soon."""
+        """Whether the node's disk is full or will need to be enlarged soon."""
         return self.storage_state == "full" or self.storage_used_percent >= NEARLY_FULL_PERCENT
 
     @property
     def is_holder(self) -> bool:
-        """True when the node has all blocks from block 1 on, with all that belongs to them."""
+        """Whether the node is a storage node with a complete, checked copy of all blocks and their blobs."""
         return "storage" in self.roles and self.storage_checked and not self.storage_missing
 
     @property
     def proofs(self) -> tuple[str, ...]:
-        """Content ids of the proofs that the node says it holds."""
+        """The content hashes of the equivocation evidence that the node reports, sorted."""
         return tuple(sorted(item.hash for item in self.evidence))
 
     def to_json(self) -> dict[str, Any]:
-        """Returns the released document."""
+        """Return the JSON document that ``GET /v1/status`` serves."""
         document: dict[str, Any] = {}
         values = dataclasses.asdict(self)
         for field in dataclasses.fields(self):
@@ -408,21 +421,24 @@ class NodeStatus:
 
     @classmethod
     def from_json(cls, data: object) -> NodeStatus:
-        """Reads the document of a node of any version; a field that is missing or malformed counts as not said."""
+        """Parse the status document of a node of any release. A missing or malformed field gets its default."""
         return _part(cls)(data)
 
 
 WANTED_HOLDERS = 3
-"""Holders of all blocks that a world should have: where it has as many validators, any two disks may be lost."""
+"""The desired number of complete copies of the ledger. With three, any two disks can be lost."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class StorageSummary:
-    """How many validators hold the whole world, and what they lack; ``pending_nodes`` should hold it and do not yet.
+    """How well a world's ledger is replicated.
 
-    The bucket of the object store is one more holder when a world can begin from it: when it is complete, and has the
-    keys too, unless people keep them. ``bucket_problem`` says why it is not, or why new blocks do not get there.
-    ``bucket_height`` is the last block up to which it has all.
+    ``holders`` is the number of complete copies, and ``wanted`` the desired number. ``missing`` counts the blocks and
+    blobs that validators are still fetching. ``pending_nodes`` should have a complete copy and do not have one yet.
+
+    The bucket counts as a copy if the world can be restored from it: it is complete and has a key backup, unless the
+    user keeps the keys. ``bucket_problem`` says why it does not count, or why new blocks do not reach it.
+    ``bucket_height`` is the height up to which it is complete.
     """
 
     holders: int = 0
@@ -444,16 +460,18 @@ NO_KEYS = (
 def storage_of(
     members: Mapping[str, NodeStatus | None], storing: Iterable[str], *, has_own_keys: bool = False
 ) -> StorageSummary:
-    """Returns who holds a world, from what its validators say, by name; ``storing`` are those that are to hold it.
+    """Summarize the replication of a world's ledger from the statuses of its validators.
 
-    Of a validator that does not answer, None, nothing is known. ``has_own_keys``: people have brought all of them.
+    ``members`` maps each validator's name to its status, or to None if it did not respond. ``storing`` names the
+    validators that should have a complete copy. ``has_own_keys`` means that the user has supplied all keys, so the
+    bucket needs no key backup.
     """
     answers = {name: status for name, status in members.items() if status is not None}
     holders = [name for name, status in answers.items() if status.is_holder]
     bucket_complete = any(answers[name].bucket_complete for name in holders)
     lacks_keys = bucket_complete and not has_own_keys and not any(answers[name].bucket_keys for name in holders)
     problems = [status.bucket_problem for status in answers.values() if status.bucket_problem]
-    # One node that puts new blocks is enough.
+    # The bucket is late only if it is late for every storage node, because one uploading node is enough.
     late = [status.bucket_late for status in answers.values() if "storage" in status.roles]
     problems += late[:1] if all(late) else []
     return StorageSummary(
@@ -463,7 +481,7 @@ def storage_of(
         pending_nodes=tuple(name for name in storing if name not in holders),
         bucket_complete=bucket_complete,
         bucket_problem=(problems or [NO_KEYS if lacks_keys else ""])[0],
-        # A copy without the keys is none, however new its blocks are.
+        # Without the keys, the world cannot be restored from the bucket, however recent its blocks are.
         bucket_complete_ms=max(
             (status.bucket_complete_ms for status in answers.values() if has_own_keys or status.bucket_keys), default=0
         ),
@@ -472,9 +490,9 @@ def storage_of(
 
 
 def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list[str]:
-    """Returns the members that can be counted on to vote, as any of these nodes sees them that is at the head.
+    """Return the sorted ids of the members that can be relied on to vote, according to any node that is in sync.
 
-    A node of an earlier release says only with whom it is connected.
+    A node of an earlier release reports only its connections, so its connected members are counted instead.
     """
     answers = [status for status in statuses if status.in_sync]
     peers = {peer_id for status in answers if not status.members for peer_id in status.connected_peers}
@@ -483,7 +501,10 @@ def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list
 
 
 def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> bool:
-    """True when these nodes are enough to vote, and one of them holds all blocks: nothing is lost with any other."""
+    """Return whether these nodes can carry the world alone, so that any other node can be lost safely.
+
+    That is the case if the in-sync voting nodes form a quorum, and an in-sync node has a complete copy of the ledger.
+    """
     able = [status.node_id for status in statuses if status.in_sync and status.voting]
     if directory is None or not any(status.is_holder for status in statuses if status.in_sync):
         return False
@@ -491,7 +512,10 @@ def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> boo
 
 
 def progress_of(statuses: Iterable[NodeStatus], directory: Directory | None) -> ProgressVerdict | None:
-    """Returns why a world moves or does not, as the members of its directory say; None when none of them does."""
+    """Return the combined verdict of the directory's members on why consensus progresses or stalls.
+
+    Returns None if no member reports a verdict.
+    """
     members = [] if directory is None else [member.member_id for member in directory.members]
     return world_verdict(
         (status.head.height, status.node_id, status.progress)
@@ -501,14 +525,19 @@ def progress_of(statuses: Iterable[NodeStatus], directory: Directory | None) -> 
 
 
 CONTINUE_AT = "agentworld.dev/continue-at"
-"""Annotation of a World whose newest blocks are lost: the block from which a person lets it go on."""
+"""The annotation with which an administrator accepts the loss of a World's latest blocks.
+
+Its value is the height from which the world continues.
+"""
 
 
 def height_to_have(known: int, statuses: Iterable[NodeStatus], annotations: Mapping[str, str]) -> int:
-    """Returns the height that a validator needs before it votes: the one that the world is known to have had.
+    """Return the height that a validator must reach before it may vote.
 
-    Where those blocks are lost, a person may let the world go on from the newest one that is left. She names it, so
-    that an annotation which stays behind allows no other loss.
+    This is normally ``known``, the highest height that the world is known to have reached. If the latest blocks are
+    lost, an administrator can set the annotation ``CONTINUE_AT`` to the highest remaining height, which is then
+    returned. The annotation must name exactly that height, so that a forgotten annotation cannot approve a later loss.
+    It is ignored while a node is restoring blocks from the bucket.
     """
     answers = list(statuses)
     left = max((status.head.height for status in answers), default=0)
@@ -518,9 +547,10 @@ def height_to_have(known: int, statuses: Iterable[NodeStatus], annotations: Mapp
 
 
 def reached_height(statuses: Iterable[NodeStatus], directory: Directory | None) -> int:
-    """Returns the height that a quorum of the members says it has; 0 while too few answer.
+    """Return the highest height that a quorum of the members reports to have reached, or 0 if too few respond.
 
-    One alone may lie. It may also be lost with the only copy of the first block, and the others must decide that again.
+    The report of a single member is not enough, because it may lie. It may also be lost together with the only copy of
+    the first block, and then the others must be free to decide that block again.
     """
     if directory is None:
         return 0

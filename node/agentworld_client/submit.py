@@ -1,4 +1,4 @@
-"""Signing and submission of an agent's actions, with nonces that make retries safe."""
+"""Sign an agent's actions with nonces that make retries safe, and submit them in batches."""
 
 from __future__ import annotations
 
@@ -18,22 +18,26 @@ from agentworld_core.world.state import NONCE_WINDOW, NonceWindow
 
 __all__ = ["SUBMIT_BYTES", "SUBMIT_CHUNK", "Agent", "submit_all"]
 
+# The maximum number of actions in one request.
 SUBMIT_CHUNK = 256
 SUBMIT_BYTES = 1_000_000
-"""Of the actions in a request. Proxies such as nginx take 1 MiB with all that is around them, unless told otherwise."""
+"""The maximum size of the actions in one request. By default, proxies such as nginx allow 1 MiB including overhead."""
 
 
+# When another program has used our nonces, we skip this far past them, plus a time-based offset below the spread.
 _FAR = 2 * NONCE_WINDOW
 _SPREAD = 2**24
 
 
 class Agent:
-    """One agent of one world: an id, a key, and nonces that only grow.
+    """Signs the actions of one agent in one world, with increasing nonces.
 
-    Nonces start at the current time in microseconds, so that an agent that is started again never uses one twice, and
-    needs no file for it. Where that is not enough, because other programs act as the same agent or a clock was wrong,
-    the world refuses the nonce, and the submitter has the action signed again. Who knows the nonces that the key has
-    ``used`` says so.
+    Nonces start at the current time in microseconds, so a restarted agent does not reuse one and needs no file to
+    remember them. A nonce can still collide if another program acts as the same agent or a clock was wrong. The world
+    then refuses it, and the client signs the action again.
+
+    ``clock`` returns the time in nanoseconds. If you know the key's nonce window from the state, pass it as ``used`` to
+    start above it.
     """
 
     def __init__(
@@ -56,7 +60,7 @@ class Agent:
         return f"<Agent {self.actor_id!r} in {self.world_id!r}>"
 
     def act(self, kind: str, payload: Mapping[str, Value]) -> ActionEnvelope:
-        """Returns the next signed action of this agent."""
+        """Create and sign an action with the next nonce. The action is not submitted."""
         action = make_action(
             world_id=self.world_id,
             actor_id=self.actor_id,
@@ -68,18 +72,19 @@ class Agent:
         return remember(self._sign(action), self.sign_again)
 
     def _sign(self, action: ActionEnvelope) -> ActionEnvelope:
-        """Returns the action with the next nonce."""
+        """Return a signed copy of an action with the next nonce."""
         self._nonce = self._turns.last = self._nonce + 1
         signed = sign_action(dataclasses.replace(action, nonce=self._nonce), self.signer)
         object.__setattr__(signed, "_turns", self._turns)
         return signed
 
     def sign_again(self, action: ActionEnvelope, used: NonceWindow) -> ActionEnvelope:
-        """Returns the action with the next nonce, where ``used`` are those that the key has used by now."""
+        """Return a copy of an action that is signed with a new nonce, above the ``used`` nonces of this key."""
         if used.next_free > self._nonce + 1:
-            # Another program is ahead. This one goes so far beyond it that what the other has signed already is refused
-            # as a whole, and signed again as a whole: next to each other, they would take single nonces out of the
-            # middle of what belongs together. The time is in it because who comes later should be further up.
+            # Another program is ahead of us. Skip far past its nonces, so that all actions that it has already signed
+            # are refused and signed again together. With adjacent ranges, the two programs would take single nonces out
+            # of each other's batches. The offset depends on the time, so that the program that comes later tends to get
+            # the higher range.
             now, beyond = self._clock() // 1000, used.next_free + _FAR
             self._nonce = now if now > beyond else beyond + now % _SPREAD
             self._turns.first = self._nonce + 1
@@ -89,10 +94,11 @@ class Agent:
 async def submit_all(
     client: GatewayClient, actions: Sequence[ActionEnvelope], *, wait: bool = False
 ) -> list[dict[str, Any]]:
-    """Submits any number of actions in requests that a gateway takes and returns their receipts in order.
+    """Submit any number of actions, split into requests of an acceptable size, and return their results in order.
 
-    When a request fails as a whole no more is sent, and the error stands in the place of all further receipts; it is
-    raised when there are none before.
+    Each result is a receipt or ``{"error": ...}``. With ``wait``, each request waits for the commit. If a request fails
+    entirely, no more are sent, and its error becomes the result of all remaining actions. The error is raised if the
+    first request fails.
     """
     receipts: list[dict[str, Any]] = []
     for chunk in _chunks(actions):
@@ -106,6 +112,7 @@ async def submit_all(
 
 
 def _chunks(actions: Sequence[ActionEnvelope]) -> Iterator[list[ActionEnvelope]]:
+    """Split actions into batches of at most ``SUBMIT_CHUNK`` actions and ``SUBMIT_BYTES`` bytes."""
     chunk: list[ActionEnvelope] = []
     size = 0
     for action in actions:

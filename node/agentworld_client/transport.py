@@ -1,4 +1,9 @@
-"""HTTP transport to the gateways of a world, with retries and failover."""
+"""HTTP transport to the gateways of a world, with retries and failover.
+
+A request that fails with a retryable error is repeated with exponential backoff and jitter. If the client has several
+gateway addresses, each retry goes to the next one. Every request can be repeated safely: reads have no effect, and
+submissions are idempotent by action id.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,8 @@ _PLAIN_BODY_BYTES = 512 * 1024
 SHORTEST_PAUSE = 0.1
 LONGEST_PAUSE = 2.0
 _SAID_AT = 0.5
-"""A pause from which on people are told why they wait."""
+"""The user is warned of an unreachable gateway once the backoff has grown to this many seconds."""
+# The warning that the world is paused is repeated only after this many seconds without a "paused" response.
 _NEW_PAUSE_SECONDS = 60.0
 
 
@@ -63,10 +69,10 @@ class HttpTransport:
         self.max_answer_bytes = max_answer_bytes
         self._follow_redirects = follow_redirects
         self._connections = connections
-        self._jitter = random.Random()  # noqa: S311 - spreads retries, protects nothing
-        self.retries = 0  # requests that were sent again, whose first attempt may have arrived
-        self._paused_at = -math.inf  # when the gateway has last said so
-        self._is_silent = False  # and that has been said
+        self._jitter = random.Random()  # noqa: S311 - jitter for retries, not cryptography
+        self.retries = 0  # counts repeated requests; the failed attempt may have reached the gateway
+        self._paused_at = -math.inf  # when a gateway last reported that the world is paused
+        self._is_silent = False  # whether the current outage has been logged
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -79,19 +85,24 @@ class HttpTransport:
             self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=self._connections))
 
     async def close(self) -> None:
-        """Closes the connections; calling it again does nothing."""
+        """Close the connection pool, unless the caller has provided the session. This is idempotent."""
         if self._session is not None and self._owns_session:
             await self._session.close()
             self._session = None
 
     def fail_over(self) -> None:
-        """Asks the next of several gateways from now on."""
+        """Switch to the next gateway address, in round-robin order."""
         self._others.append(self.url)
         self.url = self._others.pop(0)
 
     async def request(
         self, method: str, path: str, *, data: bytes | None = None, headers: Mapping[str, str] = ACCEPT_CBOR
     ) -> bytes:
+        """Send a request and return the response body, retrying for up to ``patience`` seconds.
+
+        Raises GatewayError or GatewayUnreachable if the error is not retryable or the time is up. While the world is
+        paused, the request is retried indefinitely, unless ``patience`` is zero.
+        """
         deadline = asyncio.get_running_loop().time() + self.patience
         failures = 0
         while True:
@@ -100,7 +111,7 @@ class HttpTransport:
             except (GatewayError, GatewayUnreachable) as error:
                 failures += 1
                 now = asyncio.get_running_loop().time()
-                if error.code == Paused.code and self.patience:  # a pause uses up no patience, however long it is
+                if error.code == Paused.code and self.patience:  # time spent paused does not count toward the timeout
                     if now > self._paused_at + _NEW_PAUSE_SECONDS:
                         log.warning("the world is paused; actions wait until it goes on")
                     self._paused_at = now
@@ -122,10 +133,14 @@ class HttpTransport:
     async def request_once(
         self, url: str, method: str, path: str, *, data: bytes | None = None, headers: Mapping[str, str] = ACCEPT_CBOR
     ) -> bytes:
+        """Send a request to one gateway without retries, and return the response body.
+
+        Raises GatewayError for an error response, and GatewayUnreachable if there is no response.
+        """
         if data is not None:
             headers = {**headers, "Content-Type": CBOR}
         session = self._open_session()
-        # A large body is handed over in pieces, so that it does not hold up everything else.
+        # A large body is streamed in chunks, so that writing it does not block the event loop.
         stream = io.BytesIO(data) if data is not None and len(data) > _PLAIN_BODY_BYTES else data
         try:
             async with session.request(
@@ -150,7 +165,7 @@ class HttpTransport:
         """Start a GET request whose response may last indefinitely. It times out after a minute without data."""
         return self._open_session().get(
             url + path,
-            headers={"Accept-Encoding": "identity"},  # agents are near, and many
+            headers={"Accept-Encoding": "identity"},  # agents are many and nearby: not worth compressing
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60),
             ssl=_trusted(url),
             allow_redirects=self._follow_redirects,
@@ -162,15 +177,19 @@ class HttpTransport:
         return self._session
 
 
-@functools.lru_cache(maxsize=64)  # connections are used again only for the same object
+@functools.lru_cache(maxsize=64)  # aiohttp reuses a connection only for the same Fingerprint object
 def _trusted(url: str) -> aiohttp.Fingerprint | bool:
-    """Returns the certificate that the link of an invitation names; True for those that the system trusts."""
+    """Return the ``ssl`` argument of aiohttp for a URL.
+
+    An invitation link pins a certificate by its fingerprint. For any other URL the result is True, which selects the
+    system's trust store.
+    """
     found = re.search(r"/invite/[\w-]+\.([\w-]{43})$", url, re.ASCII)
     return aiohttp.Fingerprint(base64.urlsafe_b64decode(f"{found[1]}=")) if found else True
 
 
 async def read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:
-    """Returns the body of an answer; a node that sends more than an answer can have is not believed."""
+    """Return the body of a response. Raise GatewayError as soon as it exceeds ``limit`` bytes."""
     body = bytearray()
     async for piece in response.content.iter_any():
         body += piece
