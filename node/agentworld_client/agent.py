@@ -73,9 +73,9 @@ class ConnectedAgent:
         is_taken = isinstance(record, dict) and record["public_key"] != self.agent.signer.public_key
         if record is None:
             count = await self.client.value(AgentCount.key().decode()) if x == y == 0 else None
-            place = next(start_positions(None if count is None else AgentCount.from_value(count), x, y))
+            position = next(start_positions(None if count is None else AgentCount.from_value(count), x, y))
             try:
-                await self.act(AGENT_REGISTER, position=[*place])
+                await self.act(AGENT_REGISTER, position=[*position])
             except ActionNotTaken as refused:
                 if refused.code == "already_exists":
                     await self.register()
@@ -99,8 +99,8 @@ class ConnectedAgent:
         ``code`` for the reason, if the action is refused. Raises OutcomeUnknown if no gateway reports the outcome in
         time.
         """
-        if why := await self.client.refusal(kind, payload):
-            raise ActionNotTaken("denied", why)
+        if reason := await self.client.refusal(kind, payload):
+            raise ActionNotTaken("denied", reason)
         return await self.submit(self.agent.act(kind, payload))
 
     async def submit(self, action: ActionEnvelope) -> Receipt:
@@ -133,8 +133,8 @@ class ConnectedAgent:
         """
         # an empty list matches no event
         kinds = () if kind == "*" else (kind,) if isinstance(kind, str) else tuple(kind) or ("",)
-        newest = None if follow else await self.client.tip()
-        to = None if follow else 0 if newest is None else newest.height
+        tip = None if follow else await self.client.tip()
+        to = None if follow else 0 if tip is None else tip.height
         async for block in self.client.events(start, to=to, wanted=EventFilter(kinds, agent)):
             for event in map(Event.from_json, block["events"]):
                 yield event
@@ -208,12 +208,12 @@ async def connect(
     # Each agent may have an event stream and a submission open at the same time. Stay below the common limit of 1,024
     # open files.
     async with GatewayClient(url, connections=100 if agents is None else 900) as client:
-        found = await connected(client, _signing, key=key, agent=agent, agents=agents)
+        connected_agents = await connected(client, _create_agent, key=key, agent=agent, agents=agents)
         client.patience = patience
-        yield found
+        yield connected_agents
 
 
-def _signing(name: str, signer: Ed25519Signer | None, genesis: Genesis) -> Agent:
+def _create_agent(name: str, signer: Ed25519Signer | None, genesis: Genesis) -> Agent:
     """Create an agent that signs with the given key, or else with the key in the user's key store."""
     return Agent(signer or kept(name, genesis), world_id=genesis.world_id, actor_id=name)
 
@@ -229,12 +229,12 @@ async def connected(
     if (agent is None) == (agents is None) or isinstance(agents, str):
         raise TypeError('connect takes either agent="ada" or agents=["ada", "bob"]')
     names = [*(agents or ())] if agent is None else [agent]
-    if twice := [name for name, count in Counter(names).items() if count > 1]:
-        raise InvalidField("is named twice", field="agent", value=twice[0])
+    if duplicates := [name for name, count in Counter(names).items() if count > 1]:
+        raise InvalidField("is named twice", field="agent", value=duplicates[0])
     signer = key if key is None or isinstance(key, Ed25519Signer) else keys.load(Path(key))
     genesis = await client.genesis()
-    found = [ConnectedAgent(client, signing(name, signer, genesis)) for name in names]
-    return found if agent is None else found[0]
+    connected_agents = [ConnectedAgent(client, signing(name, signer, genesis)) for name in names]
+    return connected_agents if agent is None else connected_agents[0]
 
 
 async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any]:

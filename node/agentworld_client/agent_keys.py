@@ -23,17 +23,17 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
     path = user_folder() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"
     if not path.exists():
         try:
-            save(_brought_along(agent, genesis) or generate(), path)
+            save(_find_inherited_key(agent, genesis) or generate(), path)
         except InvalidField:
             if not path.exists():  # otherwise another process has just created the key
                 raise
     return load(path)
 
 
-def _brought_along(agent: str, genesis: Genesis) -> Ed25519Signer | None:
+def _find_inherited_key(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     """Return the key of an agent that the genesis already contains, if it is stored for another world, or None."""
     state = None if embedded_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None
-    found = map(load, sorted((user_folder() / ".agents").glob(f"*/{agent}.pem")))
-    return next((signer for signer in found if signer.public_key == record.public_key), None)
+    signers = map(load, sorted((user_folder() / ".agents").glob(f"*/{agent}.pem")))
+    return next((signer for signer in signers if signer.public_key == record.public_key), None)

@@ -32,7 +32,7 @@ def description_of(tree: Tree) -> dict[str, Any]:
     """Return the description of the world with this state: the built-in ``actions``, and the ``modules`` by id."""
     table, draft = open_table(tree), StateDraft(tree)
     modules = table.modules if table else ()
-    return described_by([(one, read_artifact(draft, one.wasm_hash) or b"") for one in modules], draft.rules)
+    return described_by([(module, read_artifact(draft, module.wasm_hash) or b"") for module in modules], draft.rules)
 
 
 def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3) -> dict[str, Any]:
@@ -42,40 +42,40 @@ def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3
     """
     return {
         "actions": payload_schemas_for(rules),
-        "modules": {one.module_id: _of_module(one, code) for one, code in modules},
+        "modules": {module.module_id: _describe_module(module, code) for module, code in modules},
     }
 
 
-def _of_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
+def _describe_module(module: ModuleManifest, code: bytes) -> dict[str, Any]:
     """Return the description that is embedded in a module's code, completed from its manifest."""
     try:
-        said = read_json(custom_section(code, DESCRIPTION) or b"{}", "description")
+        declared = read_json(custom_section(code, DESCRIPTION) or b"{}", "description")
     except InvalidField:  # governance has approved the module despite its malformed description
-        said = {}
-    said = said if isinstance(said, dict) else {}
+        declared = {}
+    declared = declared if isinstance(declared, dict) else {}
     state, kinds = initial_state(code), action_kinds(module)
     actions = {kind: {"type": "object"} for kind in kinds} | {
         kind: schema
-        for kind, schema in _schemas(said.get("actions")).items()
+        for kind, schema in _schemas(declared.get("actions")).items()
         if any(kind_matches(pattern, kind) for pattern in kinds) and kind not in GOVERNANCE_FIELDS
     }
     return {
-        **said,
+        **declared,
         "version": module.version,
         "wasm_hash": module.wasm_hash,
         "actions": dict(sorted(actions.items())),
-        "events": _schemas(said.get("events")),
+        "events": _schemas(declared.get("events")),
         "start": document(module_state(state)) if state else None,
     }
 
 
-def _schemas(said: Value) -> dict[str, dict[str, Any]]:
+def _schemas(declared: Value) -> dict[str, dict[str, Any]]:
     """Return the payload schemas that a module declares for its actions or events, skipping unsupported ones."""
-    found = {}
-    for kind, schema in said.items() if isinstance(said, dict) else ():
+    schemas = {}
+    for kind, schema in declared.items() if isinstance(declared, dict) else ():
         with suppress(InvalidField):  # another tool may have written a schema that we do not support
-            found[kind] = {"type": "object", **parse_payload_schema(schema, expect_kind_pattern(kind, "kind"))}
-    return found
+            schemas[kind] = {"type": "object", **parse_payload_schema(schema, expect_kind_pattern(kind, "kind"))}
+    return schemas
 
 
 def find_undeclared_tables(module: Mapping[str, Any], tables: Iterable[str]) -> list[str]:
@@ -98,8 +98,8 @@ def module_refusal(description: Mapping[str, Any] | None, kind: str, payload: di
         return ""
     sent: Any = decode_value(encode_value(payload))
     for module_id, schema in payloads_of(description, kind).items():
-        if module_id and (why := refusal(kind, schema, sent)):
-            return f"{module_id} refuses it: {why}"
+        if module_id and (reason := refusal(kind, schema, sent)):
+            return f"{module_id} refuses it: {reason}"
     return ""
 
 
@@ -107,23 +107,23 @@ def field_text(payload: Mapping[str, Any], name: str) -> str:
     """Return the help text for the field ``name`` of a payload schema: its type, its purpose, and if it is optional."""
     schema = payload["properties"][name]
     default = f", for {json.dumps(schema['default'], ensure_ascii=False)}" if "default" in schema else ""
-    rest = "" if name in payload.get("required", ()) else f"may be left out{default}"
-    return "; ".join(filter(None, (meaning(schema) or "any value", schema.get("description"), rest)))
+    optional_note = "" if name in payload.get("required", ()) else f"may be left out{default}"
+    return "; ".join(filter(None, (meaning(schema) or "any value", schema.get("description"), optional_note)))
 
 
 def example(schema: Mapping[str, Any]) -> dict[str, Any]:
     """Return an example payload for a schema, with only the required fields."""
-    return {name: _some(schema["properties"][name]) for name in schema.get("required", ())}
+    return {name: _example_value(schema["properties"][name]) for name in schema.get("required", ())}
 
 
-def _some(schema: Mapping[str, Any]) -> Any:
+def _example_value(schema: Mapping[str, Any]) -> Any:
     """Return a simple value that satisfies a schema."""
-    name = None if "enum" in schema else schema.get("type")
-    match name[0] if isinstance(name, list) else name:
+    type_name = None if "enum" in schema else schema.get("type")
+    match type_name[0] if isinstance(type_name, list) else type_name:
         case "integer":
             return max(schema.get("minimum", 1), min(schema.get("maximum", 1), 1))
         case "array":
-            return [_some(schema.get("items", {}))] * schema.get("minItems", 0)
+            return [_example_value(schema.get("items", {}))] * schema.get("minItems", 0)
         case "object":
             return {}
         case "boolean":
@@ -137,13 +137,13 @@ def actions_of(description: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     If several modules handle a kind, the last schema that lists its fields is used. If none lists them, the schema
     comes from the module whose id is the kind's prefix, or else from the first.
     """
-    found = dict(description["actions"])
+    schemas = dict(description["actions"])
     for module_id, module in description["modules"].items():
-        for kind, one in module["actions"].items():
-            is_own = kind.startswith(f"{module_id}.") and "properties" not in found.get(kind, {})
-            if "properties" in one or kind not in found or is_own:
-                found[kind] = one
-    return found
+        for kind, schema in module["actions"].items():
+            is_own = kind.startswith(f"{module_id}.") and "properties" not in schemas.get(kind, {})
+            if "properties" in schema or kind not in schemas or is_own:
+                schemas[kind] = schema
+    return schemas
 
 
 def payloads_of(description: Mapping[str, Any], kind: str) -> dict[str, dict[str, Any]]:
@@ -151,9 +151,9 @@ def payloads_of(description: Mapping[str, Any], kind: str) -> dict[str, dict[str
 
     For a built-in kind, modules that do not list any fields are left out.
     """
-    found = {"": description["actions"][kind]} if kind in description["actions"] else {}
+    schemas = {"": description["actions"][kind]} if kind in description["actions"] else {}
     for module_id, module in description["modules"].items():
         for pattern, schema in module["actions"].items():
             if kind_matches(pattern, kind) and ("properties" in schema or kind not in description["actions"]):
-                found[module_id] = schema
-    return found
+                schemas[module_id] = schema
+    return schemas

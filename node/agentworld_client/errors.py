@@ -69,12 +69,12 @@ def retry_after_header_ms(headers: Mapping[str, str]) -> int:
 
     If the header is a date, it is compared with the server's ``Date`` header and not with the local clock.
     """
-    wanted = headers.get("Retry-After", "").strip()
-    if wanted.isdecimal():
-        return int(wanted[:9]) * 1000
+    header = headers.get("Retry-After", "").strip()
+    if header.isdecimal():
+        return int(header[:9]) * 1000
     try:
         now = email.utils.parsedate_to_datetime(headers["Date"]).timestamp()
-        return max(0, int((email.utils.parsedate_to_datetime(wanted).timestamp() - now) * 1000))
+        return max(0, int((email.utils.parsedate_to_datetime(header).timestamp() - now) * 1000))
     except (KeyError, ValueError, OverflowError):
         return 0
 
@@ -134,21 +134,21 @@ class VerificationFailed(AgentWorldError):
 
     def as_dict(self) -> dict[str, object]:
         """Return the JSON form of the error, including the height, cause, place and first difference."""
-        found: dict[str, object] = {"height": self.height, "cause": self.cause_code}
+        details: dict[str, object] = {"height": self.height, "cause": self.cause_code}
         if self.place is not None:
-            found["place"] = self.place
+            details["place"] = self.place
         if self.difference is not None:
-            found["difference"] = self.difference.as_dict()
-        return {**super().as_dict(), **found}
+            details["difference"] = self.difference.as_dict()
+        return {**super().as_dict(), **details}
 
 
 # Validation of addresses, and errors for requests that get no response or an unexpected one.
 
-_TOO_LARGE = 413
-_TOO_MANY = 429
+_HTTP_TOO_LARGE = 413
+_HTTP_TOO_MANY_REQUESTS = 429
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
-_NO_TLS = "a gateway itself speaks http, not https"
-_RIGHT_ADDRESS = "give the address of a gateway; the one of a world on this machine is in `agentworld list`"
+_NO_TLS_REMEDY = "a gateway itself speaks http, not https"
+_WRONG_ADDRESS_REMEDY = "give the address of a gateway; the one of a world on this machine is in `agentworld list`"
 
 
 def checked_addresses(text: str) -> list[str]:
@@ -169,10 +169,10 @@ def _checked_address(url: str, text: str) -> str:
         url = f"http://{url}"  # a bare HOST:PORT
     try:
         parts = urlsplit(url)
-        right = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
     except ValueError:  # the port is not a number, or is above 65535
-        right = False
-    if not right:
+        is_valid = False
+    if not is_valid:
         raise InvalidField(
             "is not the address of a gateway",
             field="gateway",
@@ -194,19 +194,19 @@ def no_gateway(url: str, status: int, headers: Mapping[str, str] = _NO_HEADERS) 
     The error is retryable for the status 429 and from 502 up, because a proxy may have capacity or reach its gateway
     later.
     """
-    shown = without_credentials(url)
+    redacted_url = without_credentials(url)
     document = {
         "code": "not_a_gateway",
-        "message": f"HTTP {status} from {shown}, which is no agentworld gateway",
-        "retryable": status == _TOO_MANY or status >= 502,
+        "message": f"HTTP {status} from {redacted_url}, which is no agentworld gateway",
+        "retryable": status == _HTTP_TOO_MANY_REQUESTS or status >= 502,
         "retry_after_ms": retry_after_header_ms(headers),
-        "remedy": _RIGHT_ADDRESS,
+        "remedy": _WRONG_ADDRESS_REMEDY,
     }
-    if status == _TOO_MANY:
-        document |= {"message": f"a proxy at {shown} takes no more requests now", "remedy": "try again later"}
-    if status == _TOO_LARGE:
+    if status == _HTTP_TOO_MANY_REQUESTS:
+        document |= {"message": f"a proxy at {redacted_url} takes no more requests now", "remedy": "try again later"}
+    if status == _HTTP_TOO_LARGE:
         document |= {
-            "message": f"a proxy at {shown} does not take so large a request",
+            "message": f"a proxy at {redacted_url} does not take so large a request",
             "remedy": "raise its limit, which nginx calls client_max_body_size, to 4 MiB, or send less at once",
         }
     return GatewayError(document, status=status)
@@ -240,19 +240,19 @@ def _tls_remedy(url: str, error: Exception) -> str:
             "its certificate is not trusted; for a shared world use the whole link that you received, "
             "and for a private CA set SSL_CERT_FILE"
         )
-    return "its certificate is not that of the link; ask for a new one" if "/invite/" in url else _NO_TLS
+    return "its certificate is not that of the link; ask for a new one" if "/invite/" in url else _NO_TLS_REMEDY
 
 
 def unreachable(url: str, error: Exception) -> GatewayUnreachable:
     """Translate a connection error or a timeout into GatewayUnreachable, with the likely cause and a remedy."""
     url = without_credentials(url)
-    check = "check the address, or ask another node"
+    check_address = "check the address, or ask another node"
     if isinstance(error, TimeoutError):
         # The kernel still accepts connections for a suspended process, so that also looks like a timeout.
         remedy = "it may be stopped, overloaded or cut off; ask another node"
         return GatewayUnreachable(f"no answer from {url} in time", remedy=remedy)
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return GatewayUnreachable(f"no answer from {url}: there is no host of this name", remedy=check)
+        return GatewayUnreachable(f"no answer from {url}: there is no host of this name", remedy=check_address)
     if isinstance(error, aiohttp.ClientSSLError | ssl.SSLError | aiohttp.ServerFingerprintMismatch):
         return GatewayUnreachable(f"no secure connection to {url}", remedy=_tls_remedy(url, error))
     if isinstance(error, aiohttp.ClientConnectorError):
@@ -263,11 +263,13 @@ def unreachable(url: str, error: Exception) -> GatewayUnreachable:
                     "see that a gateway of the world is ready there (on Kubernetes: kubectl get aw), or ask another"
                 )
             return GatewayUnreachable(f"no answer from {url}: nothing runs there", remedy=remedy)
-        return GatewayUnreachable(f"no answer from {url}: {error.os_error.strerror or error.os_error}", remedy=check)
+        return GatewayUnreachable(
+            f"no answer from {url}: {error.os_error.strerror or error.os_error}", remedy=check_address
+        )
     if isinstance(error, aiohttp.ServerDisconnectedError | aiohttp.ClientOSError | aiohttp.ClientPayloadError):
         return GatewayUnreachable(f"no answer from {url}: it closed the connection", remedy="see whether the node runs")
     if isinstance(error, aiohttp.ClientResponseError):
-        return GatewayUnreachable(f"what answers at {url} does not speak HTTP", remedy=_RIGHT_ADDRESS)
+        return GatewayUnreachable(f"what answers at {url} does not speak HTTP", remedy=_WRONG_ADDRESS_REMEDY)
     # The text of InvalidURL is the whole URL, which may contain a secret.
-    says = "no request can be sent to this URL" if isinstance(error, aiohttp.InvalidURL) else str(error)
-    return GatewayUnreachable(f"no answer from {url}: {says or type(error).__name__}", remedy=check)
+    reason = "no request can be sent to this URL" if isinstance(error, aiohttp.InvalidURL) else str(error)
+    return GatewayUnreachable(f"no answer from {url}: {reason or type(error).__name__}", remedy=check_address)

@@ -39,39 +39,41 @@ class EventStreams:
 
     def __init__(self, transport: HttpTransport):
         self._transport = transport
-        self._told: set[tuple[str, str]] = set()  # (URL, error code), shared so that all streams log an outage once
+        self._logged_errors: set[tuple[str, str]] = (
+            set()
+        )  # (URL, error code), shared so that all streams log an outage once
 
     async def follow(
-        self, world: Genesis, first: int, to: int | None, wanted: EventFilter, *, patience: float | None
+        self, genesis: Genesis, first: int, to: int | None, wanted: EventFilter, *, patience: float | None
     ) -> AsyncGenerator[dict[str, Any]]:
         """Yield the event documents of the heights ``first`` to ``to``, reconnecting as needed.
 
         ``GatewayClient.events`` describes the arguments and the errors.
         """
         # In a filtered stream we could not tell whether block `to` has passed, so a bounded stream is filtered locally.
-        asked = EVERYTHING if to is not None else wanted
-        stream = _Following(first, self._told, has_gaps=asked != EVERYTHING)
-        lasting = (
+        server_filter = EVERYTHING if to is not None else wanted
+        cursor = _Cursor(first, self._logged_errors, has_gaps=server_filter != EVERYTHING)
+        reconnect_timeout = (
             self._transport.patience and max(self._transport.patience, RESTART_SECONDS)
             if patience is None
             else patience
         )
-        bearable = self._transport.patience
+        timeout = self._transport.patience
         backoff = Backoff(initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
-        refused: set[str] = set()
+        failed_urls: set[str] = set()
         while to is None or first <= to:
             url = self._transport.url  # a concurrent request may fail over in the meantime
             try:
-                if stream.lost_at is not None and encode(world) != await self._transport.request_once(
+                if cursor.lost_at is not None and encode(genesis) != await self._transport.request_once(
                     url, "GET", "/v1/genesis"
                 ):
                     raise WrongWorld(
                         "another world has taken the place of this one", field="gateway", value=without_credentials(url)
                     )
-                async with aclosing(self._stream(url, stream.resumes_at, to, asked)) as documents:
+                async with aclosing(self._stream(url, cursor.resumes_at, to, server_filter)) as documents:
                     async for document in documents:
-                        is_new = stream.take(url, document)
-                        bearable = lasting
+                        is_new = cursor.advance(url, document)
+                        timeout = reconnect_timeout
                         backoff.reset()
                         if isinstance(document, dict) and is_new:
                             if (block := wanted.block(document)) is not None:
@@ -79,17 +81,17 @@ class EventStreams:
                             if document["height"] == to:
                                 return
             except (GatewayError, NotAvailable, WrongWorld) as error:
-                waited = stream.lose(url, error)
+                disconnected_seconds = cursor.record_error(url, error)
                 backoff.delay = max(backoff.delay, error.retry_after_ms / 1000)
                 if not error.retryable:
-                    refused.add(url)
-                if refused.issuperset(self._transport.urls) or waited + backoff.delay > bearable:
+                    failed_urls.add(url)
+                if failed_urls.issuperset(self._transport.urls) or disconnected_seconds + backoff.delay > timeout:
                     raise
             await asyncio.sleep(backoff.delay)
             backoff.increase()
             if self._transport.url == url:
                 self._transport.fail_over()
-            while self._transport.url in refused:
+            while self._transport.url in failed_urls:
                 self._transport.fail_over()
 
     async def _stream(
@@ -100,16 +102,16 @@ class EventStreams:
         Raises GatewayUnreachable when the connection ends. A caller that has all its blocks stops iterating before
         that.
         """
-        end = ("" if to is None else f"&to={to}") + filter_query(wanted)
+        query = ("" if to is None else f"&to={to}") + filter_query(wanted)
         try:
-            async with self._transport.open_stream(url, f"/v1/events?from={height}{end}") as response:
+            async with self._transport.open_stream(url, f"/v1/events?from={height}{query}") as response:
                 if response.status != 200:
                     body = await read_body(response, self._transport.max_answer_bytes)
                     raise refusal(url, body, response.status, response.headers)
-                async for document in _documents(url, response, self._transport.max_answer_bytes):
+                async for document in _parse_events(url, response, self._transport.max_answer_bytes):
                     yield document
         except GatewayError as error:
-            if not end or error.field not in ("to", "kind", "agent"):
+            if not query or error.field not in ("to", "kind", "agent"):
                 raise
             # A gateway of the first release rejects these parameters. Request all events, and let the caller filter
             # them.
@@ -122,7 +124,7 @@ class EventStreams:
         )
 
 
-async def _documents(
+async def _parse_events(
     url: str, response: aiohttp.ClientResponse, limit: int
 ) -> AsyncGenerator[dict[str, Any] | int | None]:
     """Parse a response of server-sent events, whose lines may have up to ``limit`` bytes.
@@ -132,8 +134,8 @@ async def _documents(
     data.
     """
     buffer, height = bytearray(), 0
-    async for piece in response.content.iter_any():
-        buffer += piece
+    async for chunk in response.content.iter_any():
+        buffer += chunk
         *lines, rest = buffer.split(b"\n")
         buffer = bytearray(rest)
         for line in lines:
@@ -161,32 +163,32 @@ async def _documents(
 
 def filter_query(wanted: EventFilter) -> str:
     """Return the query parameters for an event filter, each with a leading ``&``."""
-    named = {"kind": ",".join(wanted.kinds), "agent": wanted.agent}
-    return "".join(f"&{name}={quote(value, safe='')}" for name, value in named.items() if value)
+    parameters = {"kind": ",".join(wanted.kinds), "agent": wanted.agent}
+    return "".join(f"&{name}={quote(value, safe='')}" for name, value in parameters.items() if value)
 
 
-class _Following:
+class _Cursor:
     """The position of a reader in a world's blocks, which persists across connections.
 
     A new connection starts at the last block that the reader has already received. Its first item therefore shows
     whether the gateway has that block, and whether the hash is the same.
     """
 
-    def __init__(self, height: int, told: set[tuple[str, str]], *, has_gaps: bool = False):
+    def __init__(self, height: int, logged_errors: set[tuple[str, str]], *, has_gaps: bool = False):
         self._has_gaps = has_gaps
         self.lost_at: float | None = None
         """The event loop time at which the connection was lost; None while connected."""
-        self._next = height
-        self._newest = ""  # hash of the block before the next height; empty if unknown
-        self._followed = ""
-        self._told = told
+        self._next_height = height
+        self._last_hash = ""  # hash of the block before the next height; empty if unknown
+        self._last_url = ""
+        self._logged_errors = logged_errors
 
     @property
     def resumes_at(self) -> int:
         """The height to request from the next connection."""
-        return self._next - 1 if self._newest else self._next
+        return self._next_height - 1 if self._last_hash else self._next_height
 
-    def take(self, url: str, document: Mapping[str, Any] | int | None) -> bool:
+    def advance(self, url: str, document: Mapping[str, Any] | int | None) -> bool:
         """Advance past an item of the stream, and return whether it is a new block.
 
         ``document`` is a block, a height up to which nothing matched the filter, or None for a keep-alive. Raises
@@ -194,33 +196,35 @@ class _Following:
         block.
         """
         if isinstance(document, int):  # after a reconnect, the gateway need not search these heights again
-            if document >= self._next:
-                self._next, self._newest = document + 1, ""
+            if document >= self._next_height:
+                self._next_height, self._last_hash = document + 1, ""
             return False
-        if self.lost_at is not None and self._newest:
+        if self.lost_at is not None and self._last_hash:
             if document is None:
-                raise NotAvailable(f"{without_credentials(url)} is behind: it has no block {self._next - 1} yet")
-            if document["height"] == self._next - 1 and document.get("block_hash", "") != self._newest:
-                raise WrongWorld(f"has another block {self._next - 1}", field="gateway", value=without_credentials(url))
-        if document is not None and document["height"] > self._next and not self._has_gaps:
-            raise nonsense("/v1/events", f"block {self._next} expected, not {document['height']}")
-        if self.lost_at is not None and self._followed and self._told:
-            where = "is back; went on" if url == self._followed else f"is gone; went on at {without_credentials(url)}"
-            log.warning("gateway %s %s from height %d", without_credentials(self._followed), where, self._next)
+                raise NotAvailable(f"{without_credentials(url)} is behind: it has no block {self._next_height - 1} yet")
+            if document["height"] == self._next_height - 1 and document.get("block_hash", "") != self._last_hash:
+                raise WrongWorld(
+                    f"has another block {self._next_height - 1}", field="gateway", value=without_credentials(url)
+                )
+        if document is not None and document["height"] > self._next_height and not self._has_gaps:
+            raise nonsense("/v1/events", f"block {self._next_height} expected, not {document['height']}")
+        if self.lost_at is not None and self._last_url and self._logged_errors:
+            outcome = "is back; went on" if url == self._last_url else f"is gone; went on at {without_credentials(url)}"
+            log.warning("gateway %s %s from height %d", without_credentials(self._last_url), outcome, self._next_height)
         if self.lost_at is not None:
-            self._told.clear()
-        self.lost_at, self._followed = None, url
-        if document is None or document["height"] < self._next:
+            self._logged_errors.clear()
+        self.lost_at, self._last_url = None, url
+        if document is None or document["height"] < self._next_height:
             return False
-        self._next, self._newest = document["height"] + 1, str(document.get("block_hash", ""))
+        self._next_height, self._last_hash = document["height"] + 1, str(document.get("block_hash", ""))
         return True
 
-    def lose(self, url: str, error: AgentWorldError) -> float:
+    def record_error(self, url: str, error: AgentWorldError) -> float:
         """Record and log a connection error, and return how many seconds the reader has been disconnected."""
         now = asyncio.get_running_loop().time()
         if self.lost_at is None:
             self.lost_at = now
-        if (url, error.code) not in self._told:
-            self._told.add((url, error.code))
-            log.warning("no events from height %d on: %s", self._next, error)
+        if (url, error.code) not in self._logged_errors:
+            self._logged_errors.add((url, error.code))
+            log.warning("no events from height %d on: %s", self._next_height, error)
         return now - self.lost_at

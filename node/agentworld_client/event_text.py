@@ -44,11 +44,18 @@ SENTENCES = {
 The web page omits the bracketed parts, as it has a column for the actor.
 """
 
-UNTOLD = ("step.started", "step.beat", "nonces.used", "module.state_updated", "module.rows_changed", "artifact.put")
+HIDDEN_KINDS = (
+    "step.started",
+    "step.beat",
+    "nonces.used",
+    "module.state_updated",
+    "module.rows_changed",
+    "artifact.put",
+)
 """Event kinds that are shown only on request, because they accompany every block or action, or contain module code."""
 
 
-def in_words(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
+def format_event(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
     """Format an event as a sentence, or as its kind and payload if no template fits.
 
     ``text`` formats one field, given its name and value.
@@ -56,8 +63,8 @@ def in_words(kind: str, payload: Any, text: Callable[[str, Any], str]) -> str:
     if kind in SENTENCES and isinstance(payload, Mapping):
         if kind == "module.rolled_back" and not payload.get("to_version"):
             payload = {**payload, "to_version": "nothing"}
-        which = f"{kind} by a module" if kind == "agent.left" and "module_id" in payload else kind
+        template_key = f"{kind} by a module" if kind == "agent.left" and "module_id" in payload else kind
         with suppress(KeyError):  # an event of another protocol version has different fields
-            words = SENTENCES[which].replace("[", "").replace("]", "")
-            return words.format_map({name: text(name, value) for name, value in payload.items()})
+            template = SENTENCES[template_key].replace("[", "").replace("]", "")
+            return template.format_map({name: text(name, value) for name, value in payload.items()})
     return f"{kind} {text('', payload)}"

@@ -93,7 +93,7 @@ def build_table(parts: Iterable[RowParts]) -> list[dict[str, Any]]:
 EventKeys = tuple[Collection[str], Collection[str]]
 """The keys of an event index: event names and their dotted prefixes (such as ``lake.``), and agent ids."""
 
-_ROLES = frozenset({"agent_id", "actor_id", "from", "to", "owner", "author", "approver"})
+_AGENT_FIELDS = frozenset({"agent_id", "actor_id", "from", "to", "owner", "author", "approver"})
 """The payload fields of built-in events that hold an agent id."""
 
 
@@ -103,15 +103,15 @@ def concerned(kind: str, payload: Mapping[str, Any], actor: str | None = None) -
     A module can put an agent id anywhere in its payload. Every short string in it is therefore returned, even if it is
     not the id of an agent.
     """
-    found = [actor, *[payload[role] for role in _ROLES & payload.keys()]]
+    candidates = [actor, *[payload[role] for role in _AGENT_FIELDS & payload.keys()]]
     if kind == MODULE_EMITTED:
-        said = payload["payload"]
-        inner = [*said.values()] if isinstance(said, dict) else [said]  # top-level field names are not ids
-        for value in inner:  # breadth-first: the list grows during the loop
+        emitted = payload["payload"]
+        values = [*emitted.values()] if isinstance(emitted, dict) else [emitted]  # top-level field names are not ids
+        for value in values:  # breadth-first: the list grows during the loop
             if isinstance(value, dict | list):
-                inner += [*value, *value.values()] if isinstance(value, dict) else value
-        found += inner
-    return {name for name in found if isinstance(name, str) and len(name) < 64}  # longer strings cannot be ids
+                values += [*value, *value.values()] if isinstance(value, dict) else value
+        candidates += values
+    return {name for name in candidates if isinstance(name, str) and len(name) < 64}  # longer strings cannot be ids
 
 
 def actors_of(block: Mapping[str, Any]) -> dict[str, str]:
@@ -140,11 +140,11 @@ class EventFilter:
 
         Raises InvalidField if a kind has a ``*`` anywhere but at its end.
         """
-        found = tuple([kind.strip() for kind in kinds.split(",") if kind.strip()])
-        for kind in found:
+        patterns = tuple([kind.strip() for kind in kinds.split(",") if kind.strip()])
+        for kind in patterns:
             if "*" in kind[:-1]:
                 raise InvalidField("may have a * at its end only", field="kind", value=kind)
-        return cls(found, agent or None)
+        return cls(patterns, agent or None)
 
     @property
     def keys(self) -> EventKeys:
@@ -195,18 +195,22 @@ def index_of(events: Iterable[tuple[str, Any, str | None]]) -> tuple[dict[str, l
     second by the ids of the agents concerned.
     """
     names, agents = dict[str, list[int]](), dict[str, list[int]]()
-    for place, (kind, payload, actor) in enumerate(events):
-        for key in _beginnings(kind) if kind != MODULE_EMITTED else _beginnings(kind) + _beginnings(payload["kind"]):
-            names.setdefault(key, []).append(place)
+    for position, (kind, payload, actor) in enumerate(events):
+        for key in (
+            _dotted_prefixes(kind)
+            if kind != MODULE_EMITTED
+            else _dotted_prefixes(kind) + _dotted_prefixes(payload["kind"])
+        ):
+            names.setdefault(key, []).append(position)
         for agent in concerned(kind, payload, actor):
-            agents.setdefault(agent, []).append(place)
+            agents.setdefault(agent, []).append(position)
     return names, agents
 
 
 @functools.lru_cache(4096)
-def _beginnings(name: str) -> tuple[str, ...]:
+def _dotted_prefixes(name: str) -> tuple[str, ...]:
     """Return a name and each of its prefixes that ends with a dot."""
-    return (name, *(name[: at + 1] for at, letter in enumerate(name) if letter == "."))
+    return (name, *(name[: index + 1] for index, character in enumerate(name) if character == "."))
 
 
 def module_state(data: bytes) -> Value:

@@ -132,22 +132,22 @@ class Submission:
         now = asyncio.get_running_loop().time
         self._results = await self._post(self._actions, self._wait)
         deadline = now() + patience
-        renewals = RENEWALS
+        rounds_left = RENEWALS
         while True:
-            if renewals and (again := self._refused_for_nonce()):
-                renewals = renewals - 1 if await self._renew(again) else 0
+            if rounds_left and (indexes := self._refused_for_nonce()):
+                rounds_left = rounds_left - 1 if await self._sign_again(indexes) else 0
             else:
-                pauses = {number: pause for number, result in enumerate(self._results) if (pause := _pause(result))}
-                bearable = [pause for pause in pauses.values() if now() + pause <= deadline]
-                if not bearable:
+                delays = {index: delay for index, result in enumerate(self._results) if (delay := _retry_delay(result))}
+                delays_in_time = [delay for delay in delays.values() if now() + delay <= deadline]
+                if not delays_in_time:
                     return self._results
-                await asyncio.sleep(max(bearable))  # the longest delay lets the most actions share one request
-                again = list(pauses)
-            await self._send(again)
-            if not all(_pause(self._results[number]) for number in again):
+                await asyncio.sleep(max(delays_in_time))  # the longest delay lets the most actions share one request
+                indexes = list(delays)
+            await self._resend(indexes)
+            if not all(_retry_delay(self._results[index]) for index in indexes):
                 deadline = now() + patience
 
-    async def _send(self, numbers: Sequence[int]) -> None:
+    async def _resend(self, indexes: Sequence[int]) -> None:
         """Resend the actions at these indexes and store their results.
 
         If the request fails, its error becomes the result of each of them, so that the results of the other actions are
@@ -155,57 +155,57 @@ class Submission:
         """
         # If the wait for a commit has already timed out once, do not wait again for the remaining actions.
         self._wait = self._wait and not any(result.get("status") == "pooled" for result in self._results)
-        chosen = [self._actions[number] for number in numbers]
+        actions = [self._actions[index] for index in indexes]
         try:
-            found = await self._post(chosen, self._wait)
+            results = await self._post(actions, self._wait)
         except (GatewayError, GatewayUnreachable) as error:
-            if len(chosen) == len(self._results):
+            if len(actions) == len(self._results):
                 raise
-            found = unanswered(chosen, error)
-        for number, result in zip(numbers, found, strict=True):
-            self._results[number] = result
+            results = unanswered(actions, error)
+        for index, result in zip(indexes, results, strict=True):
+            self._results[index] = result
 
     def _refused_for_nonce(self) -> list[int]:
         """Return the indexes of the actions that were refused for their nonce and can be signed again."""
         return [
-            number
-            for number, (action, result) in enumerate(zip(self._actions, self._results, strict=True))
+            index
+            for index, (action, result) in enumerate(zip(self._actions, self._results, strict=True))
             if _nonce_is_taken_by_another(action, result) and hasattr(action, "_renewal")
         ]
 
-    async def _renew(self, numbers: Sequence[int]) -> bool:
+    async def _sign_again(self, indexes: Sequence[int]) -> bool:
         """Sign the actions at these indexes again, if the state confirms that their nonces are spent.
 
         Returns False if the state cannot be read.
         """
         used: dict[str, NonceWindow] = {}
         rules: Value = None
-        is_open = False
-        for number in numbers:
-            action = self._actions[number]
+        is_undecided = False
+        for index in indexes:
+            action = self._actions[index]
             key = NonceWindow.key(action.actor_id, key_id_of(action.public_key)).decode()
             if key not in used:
                 try:
-                    found = await self._read(key)
-                    used[key] = NonceWindow() if found is None else NonceWindow.from_value(found)
+                    record = await self._read(key)
+                    used[key] = NonceWindow() if record is None else NonceWindow.from_value(record)
                     rules = await self._read(RulesRecord.KEY)
                 except AgentWorldError:
                     return False  # the caller gets the refusals, which are accurate
-            if "waiting" in _refusal(self._results[number]) or used[key].usable(action.nonce):
+            if "waiting" in _refusal(self._results[index]) or used[key].usable(action.nonce):
                 # Either another action with this nonce is in the mempool, and it is undecided which of the two will be
                 # committed. Or we have read the state of a node that lags behind the refusing one, so we do not know
                 # the free nonces yet.
-                is_open = True
+                is_undecided = True
                 continue
-            in_order = rules is not None and RulesRecord.from_value(rules).number >= ORDERED_NONCES
+            nonces_must_grow = rules is not None and RulesRecord.from_value(rules).number >= ORDERED_NONCES
             turns: Turns | None = getattr(action, "_turns", None)
-            if in_order and turns is not None and turns.overtaken(action.nonce, used[key]):
+            if nonces_must_grow and turns is not None and turns.overtaken(action.nonce, used[key]):
                 object.__delattr__(action, "_renewal")  # the refusal is final
                 continue
             sign_again: SignAgain = getattr(action, "_renewal")  # noqa: B009 - not a field of the message
-            self._actions[number] = remember(sign_again(action, used[key]), sign_again)
-            object.__setattr__(action, "_renewal", self._actions[number])
-        if is_open:
+            self._actions[index] = remember(sign_again(action, used[key]), sign_again)
+            object.__setattr__(action, "_renewal", self._actions[index])
+        if is_undecided:
             await asyncio.sleep(SHORTEST_PAUSE)
         return True
 
@@ -221,7 +221,7 @@ def _refusal(result: Mapping[str, Any]) -> Mapping[str, Any]:
     return refusal if isinstance(refusal, dict) else {}
 
 
-def _pause(result: Mapping[str, Any]) -> float:
+def _retry_delay(result: Mapping[str, Any]) -> float:
     """Return the seconds to wait before resending an action, or 0 if it was accepted or permanently refused."""
     error = result.get("error")
     milliseconds = retry_after_ms(error) if isinstance(error, dict) else 0

@@ -95,33 +95,33 @@ class Governor:
         With ``activate``, the change set also activates the module. A version that is already registered is only
         activated. In that case, InvalidField is raised if it has a different manifest or ``activate`` is false.
         """
-        found = parse_manifest(manifest)
-        known = await read_record(self._client, RegistryRecord, found.module_id, found.version)
-        if known is not None:
-            if known.manifest != manifest:
+        module = parse_manifest(manifest)
+        registered = await read_record(self._client, RegistryRecord, module.module_id, module.version)
+        if registered is not None:
+            if registered.manifest != manifest:
                 raise InvalidField(
                     "is registered with another manifest",
                     field="manifest.version",
-                    value=found.version,
+                    value=module.version,
                     remedy="give the module a new version, in its manifest or with --version",
                 )
             if not activate:
                 remedy = "to activate it, leave out --register-only"
-                raise InvalidField(f"{found.module_id} {found.version} is already registered", remedy=remedy)
-            return {"activate": [{"module_id": found.module_id, "version": found.version}]}
-        active = await read_record(self._client, ActiveRecord, found.module_id)
+                raise InvalidField(f"{module.module_id} {module.version} is already registered", remedy=remedy)
+            return {"activate": [{"module_id": module.module_id, "version": module.version}]}
+        active = await read_record(self._client, ActiveRecord, module.module_id)
         changes: dict[str, Value] = {"register": [manifest]}
         if active is not None:
             upgrade: dict[str, Value] = {
-                "module_id": found.module_id,
+                "module_id": module.module_id,
                 "from_version": active.version,
-                "to_version": found.version,
-                "wasm_hash": found.wasm_hash,
+                "to_version": module.version,
+                "wasm_hash": module.wasm_hash,
                 "manifest": manifest,
             }
             changes = {"upgrade": [upgrade]}
         if activate:
-            changes["activate"] = [{"module_id": found.module_id, "version": found.version}]
+            changes["activate"] = [{"module_id": module.module_id, "version": module.version}]
         return changes
 
     async def enact(self, code: bytes, manifest: dict[str, Value], *, approver: Agent) -> int:
@@ -143,9 +143,9 @@ class Governor:
 
     async def _enact_changes(self, changes: dict[str, Value], approver: Agent, uploads: list[ActionEnvelope]) -> int:
         """Commit the uploads, take a change set through all proposal steps, and return the height of the last step."""
-        await self._commit([*uploads, await self._creation(changes)])
+        await self._commit([*uploads, await self._sign_creation(changes)])
         # The proposal's number is known only after the commit, because another proposal may have come first.
-        number = await self._newest()
+        number = await self._latest_own_proposal()
         step = {"proposal": number}
         steps = [
             self._agent.act(PROPOSAL_SHADOW, step),
@@ -160,16 +160,16 @@ class Governor:
 
     async def propose(self, changes: Mapping[str, Value]) -> int:
         """Create a proposal for a change set, based on the world's current manifest, and return its number."""
-        await commit(self._client, await self._creation(dict(changes)))
-        return await self._newest()
+        await commit(self._client, await self._sign_creation(dict(changes)))
+        return await self._latest_own_proposal()
 
-    async def _creation(self, changes: dict[str, Value]) -> ActionEnvelope:
+    async def _sign_creation(self, changes: dict[str, Value]) -> ActionEnvelope:
         """Sign the action that creates a proposal. Raise InvalidField if the change set is invalid."""
         parse_changes(changes)
         manifest = await read_record(self._client, ManifestRecord) or ManifestRecord()
         return self._agent.act(PROPOSAL_CREATE, {"base": manifest.hash, "changes": changes})
 
-    async def _newest(self) -> int:
+    async def _latest_own_proposal(self) -> int:
         """Return the number of this agent's latest proposal. Raise NotFound if the node shows none."""
         count = await read_record(self._client, ProposalCount) or ProposalCount()
         for number in range(count.next - 1, 0, -1):
@@ -181,7 +181,7 @@ class Governor:
     async def shadow(self, number: int) -> dict[str, Any]:
         """Run a proposal as a dry run, and return the report, whose ``status`` is ``ok`` or ``failed``."""
         try:
-            await self._take(PROPOSAL_SHADOW, {"proposal": number})
+            await self._act(PROPOSAL_SHADOW, {"proposal": number})
         except ActionNotTaken as error:
             if error.code != SHADOW_FAILED:
                 raise
@@ -189,15 +189,15 @@ class Governor:
 
     async def approve(self, number: int) -> None:
         """Approve a proposal that was created with another governance key."""
-        await self._take(PROPOSAL_APPROVE, {"proposal": number})
+        await self._act(PROPOSAL_APPROVE, {"proposal": number})
 
     async def apply(self, number: int) -> None:
         """Apply an approved proposal, which activates its changes."""
-        await self._take(PROPOSAL_APPLY, {"proposal": number})
+        await self._act(PROPOSAL_APPLY, {"proposal": number})
 
     async def reject(self, number: int, reason: str) -> None:
         """Reject a proposal, which closes it permanently."""
-        await self._take(PROPOSAL_REJECT, {"proposal": number, "reason": reason})
+        await self._act(PROPOSAL_REJECT, {"proposal": number, "reason": reason})
 
     async def proposal(self, number: int) -> ProposalRecord:
         """Return the current record of a proposal. Raise NotFound if it does not exist."""
@@ -207,7 +207,7 @@ class Governor:
         """Return the change set of an open proposal, or an empty dict for a closed one."""
         return await read_changes(self._client, number)
 
-    async def _take(self, kind: str, payload: Mapping[str, Value]) -> None:
+    async def _act(self, kind: str, payload: Mapping[str, Value]) -> None:
         await commit(self._client, self._agent.act(kind, payload))
 
     async def _commit(self, actions: list[ActionEnvelope]) -> int:
@@ -216,11 +216,11 @@ class Governor:
         Raises ActionNotTaken for the first action that is refused.
         """
         height = 0
-        for action, answer in zip(actions, await submit_all(self._client, actions, wait=True), strict=True):
-            if "error" in answer:
-                raise ActionNotTaken(answer["error"]["code"], str(answer["error"]["message"]))
+        for action, result in zip(actions, await submit_all(self._client, actions, wait=True), strict=True):
+            if "error" in result:
+                raise ActionNotTaken(result["error"]["code"], str(result["error"]["message"]))
             # A block that contains module code can take longer than the gateway waits, so keep waiting for it.
-            receipt = answer if answer["status"] == "committed" else await commit(self._client, action)
+            receipt = result if result["status"] == "committed" else await commit(self._client, action)
             if not receipt["ok"]:
                 raise ActionNotTaken(receipt["code"], receipt["message"])
             height = int(receipt["height"])
@@ -235,42 +235,42 @@ def manifest_for(code: bytes, given: Mapping[str, Value]) -> dict[str, Value]:
     if not 0 < len(code) <= MAX_ARTIFACT_BYTES:
         raise InvalidField(f"must have 1 to {MAX_ARTIFACT_BYTES} bytes", field="code", value=len(code))
     artifact = content_id(code)
-    whole: dict[str, Value] = {"wasm_hash": artifact, **given}
-    if parse_manifest(whole).wasm_hash != artifact:
+    manifest: dict[str, Value] = {"wasm_hash": artifact, **given}
+    if parse_manifest(manifest).wasm_hash != artifact:
         raise InvalidField(f"the code has {artifact}", field="manifest.wasm_hash", value=given["wasm_hash"])
-    return whole
+    return manifest
 
 
 def new_manifests(changes: dict[str, Value]) -> list[dict[str, Value]]:
     """Return the manifests that a change set registers or upgrades to, without validating them."""
-    found = parse_changes(changes) if changes else None
-    return [] if found is None else [item.manifest for item in (*found.register, *found.upgrade)]
+    change_set = parse_changes(changes) if changes else None
+    return [] if change_set is None else [item.manifest for item in (*change_set.register, *change_set.upgrade)]
 
 
-def doubtful_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
+def subscription_warnings(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
     """Return a warning, with ``path`` and ``message``, for each module subscription that is probably a mistake.
 
     These are wildcard subscriptions to actions, and subscriptions to built-in events that do not exist. The dry run
     cannot report them, because its report is part of the ledger and must never change.
     """
-    given = list(manifests)
-    families = [
+    documents = list(manifests)
+    wildcard_warnings = [
         _warning(manifest, f"{kind} takes mistyped actions, too; name each kind that the module has a rule for")
-        for manifest, stage, kind in _subscribed_kinds(given)
+        for manifest, stage, kind in _subscribed_kinds(documents)
         if stage != POST_EVENT and kind.endswith(".*")
     ]
-    return families + unheard_kinds(given)
+    return wildcard_warnings + unknown_event_warnings(documents)
 
 
-def unheard_kinds(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
+def unknown_event_warnings(manifests: Iterable[dict[str, Value]]) -> list[dict[str, str]]:
     """Return a warning, with ``path`` and ``message``, for each subscription to a nonexistent built-in event."""
-    found = []
+    warnings = []
     for manifest, stage, kind in _subscribed_kinds(manifests):
         if stage == POST_EVENT and is_unknown_kernel_event(kind):
-            near = difflib.get_close_matches(kind, EVENT_KINDS, 1)
-            message = f"there is no event {kind}" + (f"; perhaps {near[0]} is meant" if near else "")
-            found.append(_warning(manifest, message))
-    return found
+            similar = difflib.get_close_matches(kind, EVENT_KINDS, 1)
+            message = f"there is no event {kind}" + (f"; perhaps {similar[0]} is meant" if similar else "")
+            warnings.append(_warning(manifest, message))
+    return warnings
 
 
 def _subscribed_kinds(manifests: Iterable[dict[str, Value]]) -> Iterator[tuple[ModuleManifest, str, str]]:

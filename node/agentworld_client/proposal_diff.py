@@ -21,16 +21,18 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
     """Return one sentence for each way in which a change set alters the actions, events or tables of modules."""
     if not changes:
         return []
-    found, lines = parse_changes(changes), []
-    versions = {one.module_id: "" for one in found.deactivate} | {one.module_id: one.version for one in found.activate}
-    for one in found.rollback:
-        if before := await read_record(client, PreviousRecord, one.module_id):
-            versions[one.module_id] = before.version
+    change_set, lines = parse_changes(changes), []
+    versions = {change.module_id: "" for change in change_set.deactivate} | {
+        change.module_id: change.version for change in change_set.activate
+    }
+    for change in change_set.rollback:
+        if previous := await read_record(client, PreviousRecord, change.module_id):
+            versions[change.module_id] = previous.version
     for module_id, version in sorted(versions.items()):
         active = await read_record(client, ActiveRecord, module_id)
         try:
-            old = await _said(client, module_id, active.version if active else "", None)
-            new = await _said(client, module_id, version, found)
+            old = await _describe_version(client, module_id, active.version if active else "", None)
+            new = await _describe_version(client, module_id, version, change_set)
         except (GatewayError, InvalidField, InvalidModule, NotFound) as error:
             lines.append(f"{module_id}: what changes is not known: {error}")
         else:
@@ -44,40 +46,48 @@ async def changes_for_clients(client: GatewayClient, changes: dict[str, Value]) 
     return lines
 
 
-async def _said(client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None) -> Mapping[str, Any]:
+async def _describe_version(
+    client: GatewayClient, module_id: str, version: str, changes: ChangeSet | None
+) -> Mapping[str, Any]:
     """Return the description of a module version that is registered or is part of ``changes``.
 
     The result is empty if ``version`` is empty. Raises NotFound for an unknown version.
     """
     if not version:
         return {}
-    brought = (*changes.register, *changes.upgrade) if changes else ()
-    known = next((one for one in brought if (one.module_id, one.version) == (module_id, version)), None)
-    if (record := known or await read_record(client, RegistryRecord, module_id, version)) is None:
+    new_modules = (*changes.register, *changes.upgrade) if changes else ()
+    proposed = next(
+        (module for module in new_modules if (module.module_id, module.version) == (module_id, version)), None
+    )
+    if (record := proposed or await read_record(client, RegistryRecord, module_id, version)) is None:
         raise NotFound(f"there is no version {version}")
     manifest = parse_manifest(record.manifest)
-    said: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][module_id]
-    return said
+    description: Mapping[str, Any] = described_by([(manifest, await client.blob(manifest.wasm_hash))])["modules"][
+        module_id
+    ]
+    return description
 
 
-def _differences(what: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:
+def _differences(noun: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:
     """Yield a sentence for each difference between two sets of payload schemas. ``noun`` is "action" or "event"."""
     for kind in sorted({*old, *new}):
-        had, has = (one.get(kind, {}).get("properties") for one in (old, new))
+        old_fields, new_fields = (schemas.get(kind, {}).get("properties") for schemas in (old, new))
         if kind not in new:
-            yield f"the {what} {kind} is gone"
+            yield f"the {noun} {kind} is gone"
         elif kind not in old:
-            yield f"the {what} {kind} is new" + (f", with {', '.join(has)}" if has else "")
-        elif (had is None) != (has is None):
+            yield f"the {noun} {kind} is new" + (f", with {', '.join(new_fields)}" if new_fields else "")
+        elif (old_fields is None) != (new_fields is None):
             yield f"{kind} " + (
-                "no longer names its fields" if has is None else f"now names its fields: {', '.join(has)}"
+                "no longer names its fields" if new_fields is None else f"now names its fields: {', '.join(new_fields)}"
             )
-        elif had is not None and has is not None:
-            yield from (f"{kind} no longer has {name}" for name in had if name not in has)
-            for name in has:
-                now, before = (name in one["properties"] and field_text(one, name) for one in (new[kind], old[kind]))
+        elif old_fields is not None and new_fields is not None:
+            yield from (f"{kind} no longer has {name}" for name in old_fields if name not in new_fields)
+            for name in new_fields:
+                now, before = (
+                    name in schemas["properties"] and field_text(schemas, name) for schemas in (new[kind], old[kind])
+                )
                 if not before:
                     verb = "needs" if name in new[kind].get("required", ()) else "has"
-                    yield f"{kind} also {verb} {name}" + (f" ({now})" if what == "action" else "")
+                    yield f"{kind} also {verb} {name}" + (f" ({now})" if noun == "action" else "")
                 elif now != before:
                     yield f"{name} of {kind} is now ({now}), and was ({before})"

@@ -31,38 +31,38 @@ NEARLY_FULL_PERCENT = 80
 """The disk usage at which a volume should be enlarged. Resizing takes time, and new blocks keep arriving."""
 
 _MAX_ITEMS = 4096
-_MAX_NAME, _MAX_SENTENCE = 256, 1024
+_MAX_NAME_LENGTH, _MAX_SENTENCE_LENGTH = 256, 1024
 _VERDICT_STATE = re.compile(r"[A-Z][A-Za-z0-9]{0,63}")
 
 _T = TypeVar("_T")
 
 
-def _said(read: Callable[[object], _T], place: str = "", *, nullable: bool = False) -> _T:
+def _json_field(parse: Callable[[object], _T], path: str = "", *, nullable: bool = False) -> _T:
     """Declare a dataclass field that is stored at a JSON path such as ``sync.lag``, by default at the field's name.
 
     ``parse`` validates the node's value, and returns the field's default for a missing or malformed one. If the field
     is ``nullable``, an empty string is written as null.
     """
-    return dataclasses.field(default=read(None), metadata={"read": read, "place": place, "nullable": nullable})
+    return dataclasses.field(default=parse(None), metadata={"read": parse, "place": path, "nullable": nullable})
 
 
-def _part(kind: Callable[..., _T]) -> Callable[[object], _T]:
+def _parser_for(kind: Callable[..., _T]) -> Callable[[object], _T]:
     """Return a parser for a dataclass whose fields are declared with ``_json_field``."""
 
     def read(value: object) -> _T:
         fields: tuple[dataclasses.Field[Any], ...] = dataclasses.fields(kind)  # type: ignore[arg-type]
-        return kind(**{field.name: field.metadata["read"](_at(value, _place(field))) for field in fields})
+        return kind(**{field.name: field.metadata["read"](_value_at(value, _path_of(field))) for field in fields})
 
     return read
 
 
-def _place(field: dataclasses.Field[Any]) -> str:
+def _path_of(field: dataclasses.Field[Any]) -> str:
     return field.metadata["place"] or field.name
 
 
-def _at(value: object, place: str) -> object:
+def _value_at(value: object, path: str) -> object:
     """Return the value at a dotted path in nested JSON objects, or None if there is none."""
-    for name in place.split("."):
+    for name in path.split("."):
         value = value.get(name) if isinstance(value, Mapping) else None
     return value
 
@@ -83,12 +83,12 @@ def _flag(value: object) -> bool:
     return value is True
 
 
-def _text(value: object, *, limit: int = _MAX_NAME) -> str:
+def _text(value: object, *, limit: int = _MAX_NAME_LENGTH) -> str:
     return value[:limit] if isinstance(value, str) else ""
 
 
 def _sentence(value: object) -> str:
-    return _text(value, limit=_MAX_SENTENCE)
+    return _text(value, limit=_MAX_SENTENCE_LENGTH)
 
 
 def _hash(value: object) -> str:
@@ -116,35 +116,37 @@ def _sentences(value: object) -> tuple[str, ...]:
 
 
 def _progress(value: object) -> ProgressVerdict | None:
-    state = _text(_at(value, "state"))
+    state = _text(_value_at(value, "state"))
     if not _VERDICT_STATE.fullmatch(state):
         return None
-    return ProgressVerdict(state=state, message=_sentence(_at(value, "message")), stalled=_flag(_at(value, "stalled")))
+    return ProgressVerdict(
+        state=state, message=_sentence(_value_at(value, "message")), stalled=_flag(_value_at(value, "stalled"))
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
 class Head:
     """The latest block that a node has committed. ``signers`` is the number of votes in its certificate."""
 
-    height: int = _said(_number)
-    block_hash: str = _said(_hash)
-    state_root: str = _said(_hash)
-    time_ms: int = _said(_number)
-    term: int = _said(_number)
-    signers: int = _said(_number)
+    height: int = _json_field(_number)
+    block_hash: str = _json_field(_hash)
+    state_root: str = _json_field(_hash)
+    time_ms: int = _json_field(_number)
+    term: int = _json_field(_number)
+    signers: int = _json_field(_number)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Epoch:
     """An epoch of the membership directory, and the first height at which it is active."""
 
-    epoch: int = _said(_number)
-    hash: str = _said(_hash)
-    effective_height: int = _said(_number)
+    epoch: int = _json_field(_number)
+    hash: str = _json_field(_hash)
+    effective_height: int = _json_field(_number)
 
 
 def _pending(value: object) -> Epoch | None:
-    return _part(Epoch)(value) if isinstance(value, Mapping) else None
+    return _parser_for(Epoch)(value) if isinstance(value, Mapping) else None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -154,19 +156,19 @@ class EvidenceSummary:
     A block hash is None if that vote was for no block.
     """
 
-    hash: str = _said(_hash)
-    validator_id: str = _said(_text)
-    key_id: str = _said(_key_id)
-    height: int = _said(_number)
-    term: int = _said(_number)
-    attempt: int = _said(_number)
-    phase: int = _said(_number)
-    first_block_hash: str | None = _said(_hash_or_none)
-    second_block_hash: str | None = _said(_hash_or_none)
+    hash: str = _json_field(_hash)
+    validator_id: str = _json_field(_text)
+    key_id: str = _json_field(_key_id)
+    height: int = _json_field(_number)
+    term: int = _json_field(_number)
+    attempt: int = _json_field(_number)
+    phase: int = _json_field(_number)
+    first_block_hash: str | None = _json_field(_hash_or_none)
+    second_block_hash: str | None = _json_field(_hash_or_none)
 
 
 def _evidence(value: object) -> tuple[EvidenceSummary, ...]:
-    return tuple(item for item in map(_part(EvidenceSummary), _items(value)) if item.hash)
+    return tuple(item for item in map(_parser_for(EvidenceSummary), _items(value)) if item.hash)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -176,23 +178,23 @@ class MemberRevocations:
     ``state`` is ``in_sync``, ``diverged``, ``silent`` (unresponsive) or ``rejected``, and has held since ``since_ms``.
     """
 
-    node_id: str = _said(_text)
-    state: str = _said(_text)
-    since_ms: int = _said(_number)
+    node_id: str = _json_field(_text)
+    state: str = _json_field(_text)
+    since_ms: int = _json_field(_number)
 
 
 def _members(value: object) -> tuple[MemberRevocations, ...]:
-    return tuple(map(_part(MemberRevocations), _items(value)))
+    return tuple(map(_parser_for(MemberRevocations), _items(value)))
 
 
 @dataclass(frozen=True, kw_only=True)
 class Reconciliation:
     """A node's latest comparison of its revocations with those of the other members. Times are 0 before the first."""
 
-    compared_ms: int = _said(_number)
-    next_ms: int = _said(_number)
-    members: tuple[MemberRevocations, ...] = _said(_members)
-    merged: int = _said(_number)
+    compared_ms: int = _json_field(_number)
+    next_ms: int = _json_field(_number)
+    members: tuple[MemberRevocations, ...] = _json_field(_members)
+    merged: int = _json_field(_number)
     """The number of revocations that this node learned from the comparison."""
 
     def named(self, state: str) -> tuple[str, ...]:
@@ -208,56 +210,56 @@ class MemberSeen:
     most a few seconds.
     """
 
-    node_id: str = _said(_text)
-    height: int = _said(_number)
-    connected: bool = _said(_flag)
-    in_step: bool = _said(_flag)
-    clock_offset_ms: int | None = _said(_offset)
+    node_id: str = _json_field(_text)
+    height: int = _json_field(_number)
+    connected: bool = _json_field(_flag)
+    in_step: bool = _json_field(_flag)
+    clock_offset_ms: int | None = _json_field(_offset)
     """How far its clock is ahead of this node's; None if it is not connected, or runs version 0.1.0."""
-    other_genesis_hash: str = _said(_hash)
+    other_genesis_hash: str = _json_field(_hash)
     """The genesis hash that it last reported, if that differs from this node's."""
 
 
 def _members_seen(value: object) -> tuple[MemberSeen, ...]:
-    return tuple(map(_part(MemberSeen), _items(value)))
+    return tuple(map(_parser_for(MemberSeen), _items(value)))
 
 
 @dataclass(frozen=True, kw_only=True)
 class OpenProposal:
     """A proposal that can still be applied, with the governance keys that have created or approved it."""
 
-    number: int = _said(_number)
-    state: str = _said(_text)
-    key_ids: tuple[str, ...] = _said(_key_ids)
+    number: int = _json_field(_number)
+    state: str = _json_field(_text)
+    key_ids: tuple[str, ...] = _json_field(_key_ids)
 
 
 def _proposals(value: object) -> tuple[OpenProposal, ...]:
-    return tuple(map(_part(OpenProposal), _items(value)))
+    return tuple(map(_parser_for(OpenProposal), _items(value)))
 
 
 @dataclass(frozen=True, kw_only=True)
 class LastAlert:
     """An unresolved alert: the node that it concerns, its code, and the time when it was last raised."""
 
-    node_id: str = _said(_text)
-    code: str = _said(_text)
-    raised_ms: int = _said(_number)
+    node_id: str = _json_field(_text)
+    code: str = _json_field(_text)
+    raised_ms: int = _json_field(_number)
 
 
 def _last_alerts(value: object) -> tuple[LastAlert, ...]:
-    return tuple(map(_part(LastAlert), _items(value)))
+    return tuple(map(_parser_for(LastAlert), _items(value)))
 
 
 @dataclass(frozen=True, kw_only=True)
 class SinkState:
     """The state of one alert sink of a node. ``error`` says why deliveries fail, and is empty if they succeed."""
 
-    name: str = _said(_text)
-    error: str = _said(_sentence)
+    name: str = _json_field(_text)
+    error: str = _json_field(_sentence)
 
 
 def _sinks(value: object) -> tuple[SinkState, ...]:
-    return tuple(map(_part(SinkState), _items(value)))
+    return tuple(map(_parser_for(SinkState), _items(value)))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -268,12 +270,12 @@ class ReplayState:
     term of the node that ran the last replay.
     """
 
-    last_ms: int = _said(_number)
-    next_ms: int = _said(_number)
-    prefer_capacity_evicted: bool = _said(_flag)
-    replayed: int = _said(_number)
-    term: int = _said(_number)
-    decision: str = _said(_sentence)
+    last_ms: int = _json_field(_number)
+    next_ms: int = _json_field(_number)
+    prefer_capacity_evicted: bool = _json_field(_flag)
+    replayed: int = _json_field(_number)
+    term: int = _json_field(_number)
+    decision: str = _json_field(_sentence)
     """The advisor's latest decision; empty if there is no advisor."""
 
 
@@ -284,15 +286,15 @@ class AlertsState:
     Invariant: accepted = delivered + pending + dead + dropped.
     """
 
-    accepted: int = _said(_number)
-    delivered: int = _said(_number)
-    pending: int = _said(_number)
-    dead: int = _said(_number)
-    dropped: int = _said(_number)
-    suppressed: int = _said(_number)
-    last: tuple[LastAlert, ...] = _said(_last_alerts)
-    sinks: tuple[SinkState, ...] = _said(_sinks)
-    replay: ReplayState = _said(_part(ReplayState))
+    accepted: int = _json_field(_number)
+    delivered: int = _json_field(_number)
+    pending: int = _json_field(_number)
+    dead: int = _json_field(_number)
+    dropped: int = _json_field(_number)
+    suppressed: int = _json_field(_number)
+    last: tuple[LastAlert, ...] = _json_field(_last_alerts)
+    sinks: tuple[SinkState, ...] = _json_field(_sinks)
+    replay: ReplayState = _json_field(_parser_for(ReplayState))
 
     @property
     def refusing(self) -> tuple[str, ...]:
@@ -304,76 +306,76 @@ class AlertsState:
 class NodeStatus:
     """The status that a node reports about itself. An empty string, zero or None means unknown or not reported."""
 
-    world_id: str = _said(_text)
-    node_id: str = _said(_text)
-    roles: tuple[str, ...] = _said(_texts)
-    peer_id: str = _said(_text)
-    version: str = _said(_text)
-    rules: int = _said(_number)
+    world_id: str = _json_field(_text)
+    node_id: str = _json_field(_text)
+    roles: tuple[str, ...] = _json_field(_texts)
+    peer_id: str = _json_field(_text)
+    version: str = _json_field(_text)
+    rules: int = _json_field(_number)
     """The highest protocol version that the node supports; earlier releases do not report it."""
-    data_format: int = _said(_number)
+    data_format: int = _json_field(_number)
     """The format of its data directory; 0.1.0 does not report it."""
-    genesis_hash: str = _said(_hash)
-    uptime_ms: int = _said(_number)
-    head: Head = _said(_part(Head))
-    first_height: int = _said(_number)
+    genesis_hash: str = _json_field(_hash)
+    uptime_ms: int = _json_field(_number)
+    head: Head = _json_field(_parser_for(Head))
+    first_height: int = _json_field(_number)
     """The first block that the node stores. It fetches earlier blocks from its peers."""
-    directory: Epoch = _said(_part(Epoch))
+    directory: Epoch = _json_field(_parser_for(Epoch))
     """The membership directory that is active at the next height."""
-    pending: Epoch | None = _said(_pending, "pending_directory")
+    pending: Epoch | None = _json_field(_pending, "pending_directory")
     """The next membership directory, if a block has announced one."""
-    revoked_set_hash: str = _said(_hash, "revocations.set_hash")
-    revoked: tuple[str, ...] = _said(_key_ids, "revocations.key_ids")
-    checkpoint_ms: int = _said(_number, "revocations.checkpoint_ms")
+    revoked_set_hash: str = _json_field(_hash, "revocations.set_hash")
+    revoked: tuple[str, ...] = _json_field(_key_ids, "revocations.key_ids")
+    checkpoint_ms: int = _json_field(_number, "revocations.checkpoint_ms")
     """The time when the node last signed a checkpoint of its revocations."""
-    reconciliation: Reconciliation = _said(_part(Reconciliation), "revocations.reconciliation")
-    active_key_id: str = _said(_key_id, "signing.active_key_id", nullable=True)
-    available_key_ids: tuple[str, ...] = _said(_key_ids, "signing.available_key_ids")
-    key_problems: tuple[str, ...] = _said(_sentences, "signing.problems")
-    voting: bool = _said(_flag, "signing.voting")
-    writer: str = _said(_text, "writer.holder", nullable=True)
-    writer_term: int = _said(_number, "writer.term")
-    sync_state: str = _said(_text, "sync.state")
-    sync_reason: str = _said(_sentence, "sync.reason", nullable=True)
-    lag: int = _said(_number, "sync.lag")
-    regaining: bool = _said(_flag, "sync.regaining")
+    reconciliation: Reconciliation = _json_field(_parser_for(Reconciliation), "revocations.reconciliation")
+    active_key_id: str = _json_field(_key_id, "signing.active_key_id", nullable=True)
+    available_key_ids: tuple[str, ...] = _json_field(_key_ids, "signing.available_key_ids")
+    key_problems: tuple[str, ...] = _json_field(_sentences, "signing.problems")
+    voting: bool = _json_field(_flag, "signing.voting")
+    writer: str = _json_field(_text, "writer.holder", nullable=True)
+    writer_term: int = _json_field(_number, "writer.term")
+    sync_state: str = _json_field(_text, "sync.state")
+    sync_reason: str = _json_field(_sentence, "sync.reason", nullable=True)
+    lag: int = _json_field(_number, "sync.lag")
+    regaining: bool = _json_field(_flag, "sync.regaining")
     """Whether the node is restoring blocks from the bucket because no peer has them."""
-    network_height: int = _said(_number, "sync.network_height")
-    progress: ProgressVerdict | None = _said(_progress, "consensus")
-    beat_problem: str = _said(_sentence, "proposer.beat_problem")
+    network_height: int = _json_field(_number, "sync.network_height")
+    progress: ProgressVerdict | None = _json_field(_progress, "consensus")
+    beat_problem: str = _json_field(_sentence, "proposer.beat_problem")
     """Why the next beat is postponed; empty if it is not."""
-    action_problem: str = _said(_sentence, "proposer.action_problem")
+    action_problem: str = _json_field(_sentence, "proposer.action_problem")
     """Why the sequencer set an action aside in the last five minutes; empty if it did not."""
-    mempool_actions: int = _said(_number, "mempool.actions")
-    connected_peers: tuple[str, ...] = _said(_texts, "peers.connected")
-    expected_peers: int = _said(_number, "peers.expected")
-    members: tuple[MemberSeen, ...] = _said(_members_seen)
+    mempool_actions: int = _json_field(_number, "mempool.actions")
+    connected_peers: tuple[str, ...] = _json_field(_texts, "peers.connected")
+    expected_peers: int = _json_field(_number, "peers.expected")
+    members: tuple[MemberSeen, ...] = _json_field(_members_seen)
     """The other members of the active membership directory; earlier releases report none."""
-    storage_state: str = _said(_text, "storage.state")
-    storage_used_percent: int = _said(_number, "storage.used_percent")
+    storage_state: str = _json_field(_text, "storage.state")
+    storage_used_percent: int = _json_field(_number, "storage.used_percent")
     """The usage of the disk that holds the data directory; 0 if unknown."""
-    storage_checked: bool = _said(_flag, "storage.checked")
+    storage_checked: bool = _json_field(_flag, "storage.checked")
     """Whether the node has checked all the data that it should have since it started, and found it intact."""
-    storage_missing: int = _said(_number, "storage.missing")
+    storage_missing: int = _json_field(_number, "storage.missing")
     """The number of blocks and blobs that the node should have and is still fetching."""
-    bucket_complete: bool = _said(_flag, "storage.bucket_complete")
+    bucket_complete: bool = _json_field(_flag, "storage.bucket_complete")
     """Whether the bucket has all the data that the node has."""
-    bucket_problem: str = _said(_sentence, "storage.bucket_problem")
-    bucket_keys: bool = _said(_flag, "storage.bucket_keys")
+    bucket_problem: str = _json_field(_sentence, "storage.bucket_problem")
+    bucket_keys: bool = _json_field(_flag, "storage.bucket_keys")
     """Whether the bucket also has an encrypted key backup."""
-    bucket_complete_ms: int = _said(_number, "storage.bucket_complete_ms")
+    bucket_complete_ms: int = _json_field(_number, "storage.bucket_complete_ms")
     """The time when the bucket was last seen to be complete."""
-    bucket_height: int = _said(_number, "storage.bucket_height")
+    bucket_height: int = _json_field(_number, "storage.bucket_height")
     """The height up to which the bucket is complete."""
-    bucket_late: str = _said(_sentence, "storage.bucket_late")
+    bucket_late: str = _json_field(_sentence, "storage.bucket_late")
     """Why the node's latest blocks are not in the bucket, although the bucket accepts uploads."""
-    state_bytes: int = _said(_number, "state.bytes")
+    state_bytes: int = _json_field(_number, "state.bytes")
     """The size of the world's state, as counted toward its limit."""
-    state_limit_bytes: int = _said(_number, "state.limit_bytes")
+    state_limit_bytes: int = _json_field(_number, "state.limit_bytes")
     """The maximum state size; 0 before protocol version 4."""
-    open_proposals: tuple[OpenProposal, ...] = _said(_proposals)
-    evidence: tuple[EvidenceSummary, ...] = _said(_evidence)
-    alerts: AlertsState = _said(_part(AlertsState))
+    open_proposals: tuple[OpenProposal, ...] = _json_field(_proposals)
+    evidence: tuple[EvidenceSummary, ...] = _json_field(_evidence)
+    alerts: AlertsState = _json_field(_parser_for(AlertsState))
 
     @property
     def in_sync(self) -> bool:
@@ -388,7 +390,9 @@ class NodeStatus:
     @property
     def clock_skews(self) -> list[ClockSkew]:
         """The clocks that differ from the majority, as this node has measured them."""
-        offsets = {one.node_id: one.clock_offset_ms for one in self.members if one.clock_offset_ms is not None}
+        offsets = {
+            member.node_id: member.clock_offset_ms for member in self.members if member.clock_offset_ms is not None
+        }
         return find_skews(self.node_id, offsets)
 
     @property
@@ -411,7 +415,7 @@ class NodeStatus:
         document: dict[str, Any] = {}
         values = dataclasses.asdict(self)
         for field in dataclasses.fields(self):
-            group, _, name = _place(field).rpartition(".")
+            group, _, name = _path_of(field).rpartition(".")
             value = values[field.name]
             if field.metadata["nullable"]:
                 value = value or None
@@ -422,7 +426,7 @@ class NodeStatus:
     @classmethod
     def from_json(cls, data: object) -> NodeStatus:
         """Parse the status document of a node of any release. A missing or malformed field gets its default."""
-        return _part(cls)(data)
+        return _parser_for(cls)(data)
 
 
 WANTED_HOLDERS = 3
@@ -466,26 +470,26 @@ def storage_of(
     validators that should have a complete copy. ``has_own_keys`` means that the user has supplied all keys, so the
     bucket needs no key backup.
     """
-    answers = {name: status for name, status in members.items() if status is not None}
-    holders = [name for name, status in answers.items() if status.is_holder]
-    bucket_complete = any(answers[name].bucket_complete for name in holders)
-    lacks_keys = bucket_complete and not has_own_keys and not any(answers[name].bucket_keys for name in holders)
-    problems = [status.bucket_problem for status in answers.values() if status.bucket_problem]
+    statuses = {name: status for name, status in members.items() if status is not None}
+    holders = [name for name, status in statuses.items() if status.is_holder]
+    bucket_complete = any(statuses[name].bucket_complete for name in holders)
+    lacks_keys = bucket_complete and not has_own_keys and not any(statuses[name].bucket_keys for name in holders)
+    problems = [status.bucket_problem for status in statuses.values() if status.bucket_problem]
     # The bucket is late only if it is late for every storage node, because one uploading node is enough.
-    late = [status.bucket_late for status in answers.values() if "storage" in status.roles]
+    late = [status.bucket_late for status in statuses.values() if "storage" in status.roles]
     problems += late[:1] if all(late) else []
     return StorageSummary(
         holders=len(holders) + (bucket_complete and not lacks_keys),
         wanted=min(WANTED_HOLDERS, len(members)),
-        missing=sum(status.storage_missing for status in answers.values()),
+        missing=sum(status.storage_missing for status in statuses.values()),
         pending_nodes=tuple(name for name in storing if name not in holders),
         bucket_complete=bucket_complete,
         bucket_problem=(problems or [NO_KEYS if lacks_keys else ""])[0],
         # Without the keys, the world cannot be restored from the bucket, however recent its blocks are.
         bucket_complete_ms=max(
-            (status.bucket_complete_ms for status in answers.values() if has_own_keys or status.bucket_keys), default=0
+            (status.bucket_complete_ms for status in statuses.values() if has_own_keys or status.bucket_keys), default=0
         ),
-        bucket_height=max((status.bucket_height for status in answers.values()), default=0),
+        bucket_height=max((status.bucket_height for status in statuses.values()), default=0),
     )
 
 
@@ -494,10 +498,10 @@ def in_step(statuses: Iterable[NodeStatus], directory: Directory | None) -> list
 
     A node of an earlier release reports only its connections, so its connected members are counted instead.
     """
-    answers = [status for status in statuses if status.in_sync]
-    peers = {peer_id for status in answers if not status.members for peer_id in status.connected_peers}
+    synced = [status for status in statuses if status.in_sync]
+    peers = {peer_id for status in synced if not status.members for peer_id in status.connected_peers}
     connected = [member.member_id for member in (directory.members if directory else ()) if member.peer_id in peers]
-    return sorted({*connected, *(item.node_id for status in answers for item in status.members if item.in_step)})
+    return sorted({*connected, *(item.node_id for status in synced for item in status.members if item.in_step)})
 
 
 def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> bool:
@@ -505,10 +509,10 @@ def have_all(directory: Directory | None, statuses: Sequence[NodeStatus]) -> boo
 
     That is the case if the in-sync voting nodes form a quorum, and an in-sync node has a complete copy of the ledger.
     """
-    able = [status.node_id for status in statuses if status.in_sync and status.voting]
+    voters = [status.node_id for status in statuses if status.in_sync and status.voting]
     if directory is None or not any(status.is_holder for status in statuses if status.in_sync):
         return False
-    return is_quorum(directory, able)
+    return is_quorum(directory, voters)
 
 
 def progress_of(statuses: Iterable[NodeStatus], directory: Directory | None) -> ProgressVerdict | None:
@@ -539,11 +543,11 @@ def height_to_have(known: int, statuses: Iterable[NodeStatus], annotations: Mapp
     returned. The annotation must name exactly that height, so that a forgotten annotation cannot approve a later loss.
     It is ignored while a node is restoring blocks from the bucket.
     """
-    answers = list(statuses)
-    left = max((status.head.height for status in answers), default=0)
-    accepted = 0 < left < known and annotations.get(CONTINUE_AT, "").strip() == str(left)
-    accepted = accepted and not any(status.regaining for status in answers)
-    return left if accepted else known
+    all_statuses = list(statuses)
+    highest_remaining = max((status.head.height for status in all_statuses), default=0)
+    accepted = 0 < highest_remaining < known and annotations.get(CONTINUE_AT, "").strip() == str(highest_remaining)
+    accepted = accepted and not any(status.regaining for status in all_statuses)
+    return highest_remaining if accepted else known
 
 
 def reached_height(statuses: Iterable[NodeStatus], directory: Directory | None) -> int:
@@ -555,9 +559,9 @@ def reached_height(statuses: Iterable[NodeStatus], directory: Directory | None) 
     if directory is None:
         return 0
     heights = {status.node_id: status.head.height for status in statuses}
-    left = quorum_weight(directory)
+    missing_weight = quorum_weight(directory)
     for member in sorted(directory.members, key=lambda member: -heights.get(member.member_id, 0)):
-        left -= member.weight
-        if left <= 0:
+        missing_weight -= member.weight
+        if missing_weight <= 0:
             return heights.get(member.member_id, 0)
     return 0

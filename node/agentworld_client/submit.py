@@ -25,8 +25,8 @@ SUBMIT_BYTES = 1_000_000
 
 
 # When another program has used our nonces, we skip this far past them, plus a time-based offset below the spread.
-_FAR = 2 * NONCE_WINDOW
-_SPREAD = 2**24
+_NONCE_SKIP = 2 * NONCE_WINDOW
+_NONCE_SPREAD = 2**24
 
 
 class Agent:
@@ -85,8 +85,8 @@ class Agent:
             # are refused and signed again together. With adjacent ranges, the two programs would take single nonces out
             # of each other's batches. The offset depends on the time, so that the program that comes later tends to get
             # the higher range.
-            now, beyond = self._clock() // 1000, used.next_free + _FAR
-            self._nonce = now if now > beyond else beyond + now % _SPREAD
+            now, lowest = self._clock() // 1000, used.next_free + _NONCE_SKIP
+            self._nonce = now if now > lowest else lowest + now % _NONCE_SPREAD
             self._turns.first = self._nonce + 1
         return self._sign(action)
 

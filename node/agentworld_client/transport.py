@@ -38,13 +38,13 @@ log = logging.getLogger("agentworld_client.gateway")
 CBOR = "application/cbor"
 ACCEPT_CBOR = {"Accept": CBOR}
 MAX_ANSWER_BYTES = 32 * 1024 * 1024
-_PLAIN_BODY_BYTES = 512 * 1024
+_MAX_UNSTREAMED_BODY_BYTES = 512 * 1024
 SHORTEST_PAUSE = 0.1
 LONGEST_PAUSE = 2.0
-_SAID_AT = 0.5
+_WARN_AT_BACKOFF_SECONDS = 0.5
 """The user is warned of an unreachable gateway once the backoff has grown to this many seconds."""
 # The warning that the world is paused is repeated only after this many seconds without a "paused" response.
-_NEW_PAUSE_SECONDS = 60.0
+_PAUSE_WARNING_GAP_SECONDS = 60.0
 
 
 class HttpTransport:
@@ -61,7 +61,7 @@ class HttpTransport:
         follow_redirects: bool,
         connections: int,
     ):
-        self.url, *self._others = checked_addresses(url)
+        self.url, *self._other_urls = checked_addresses(url)
         self.patience = patience
         self._timeout = aiohttp.ClientTimeout(total=request_timeout, sock_connect=5)
         self._session = session
@@ -72,12 +72,12 @@ class HttpTransport:
         self._jitter = random.Random()  # noqa: S311 - jitter for retries, not cryptography
         self.retries = 0  # counts repeated requests; the failed attempt may have reached the gateway
         self._paused_at = -math.inf  # when a gateway last reported that the world is paused
-        self._is_silent = False  # whether the current outage has been logged
+        self._outage_logged = False  # whether the current outage has been logged
 
     @property
     def urls(self) -> tuple[str, ...]:
         """All gateway addresses, the current one first."""
-        return (self.url, *self._others)
+        return (self.url, *self._other_urls)
 
     def open(self) -> None:
         """Create the connection pool, unless the caller has provided a session."""
@@ -92,8 +92,8 @@ class HttpTransport:
 
     def fail_over(self) -> None:
         """Switch to the next gateway address, in round-robin order."""
-        self._others.append(self.url)
-        self.url = self._others.pop(0)
+        self._other_urls.append(self.url)
+        self.url = self._other_urls.pop(0)
 
     async def request(
         self, method: str, path: str, *, data: bytes | None = None, headers: Mapping[str, str] = ACCEPT_CBOR
@@ -107,27 +107,31 @@ class HttpTransport:
         failures = 0
         while True:
             try:
-                answer = await self.request_once(self.url, method, path, data=data, headers=headers)
+                body = await self.request_once(self.url, method, path, data=data, headers=headers)
             except (GatewayError, GatewayUnreachable) as error:
                 failures += 1
                 now = asyncio.get_running_loop().time()
                 if error.code == Paused.code and self.patience:  # time spent paused does not count toward the timeout
-                    if now > self._paused_at + _NEW_PAUSE_SECONDS:
+                    if now > self._paused_at + _PAUSE_WARNING_GAP_SECONDS:
                         log.warning("the world is paused; actions wait until it goes on")
                     self._paused_at = now
                     failures = 1
                 delay = backoff_delay(failures, initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
-                pause = max(delay * self._jitter.uniform(0.5, 1.0), error.retry_after_ms / 1000)
-                if not error.retryable or now + pause > max(deadline, self._paused_at + self.patience):
+                wait_seconds = max(delay * self._jitter.uniform(0.5, 1.0), error.retry_after_ms / 1000)
+                if not error.retryable or now + wait_seconds > max(deadline, self._paused_at + self.patience):
                     raise
-                if isinstance(error, GatewayUnreachable) and delay >= _SAID_AT and not self._is_silent:
-                    self._is_silent = True
+                if (
+                    isinstance(error, GatewayUnreachable)
+                    and delay >= _WARN_AT_BACKOFF_SECONDS
+                    and not self._outage_logged
+                ):
+                    self._outage_logged = True
                     log.warning("%s; trying again for %g s", error.message, self.patience)
             else:
-                self._is_silent = False
-                return answer
+                self._outage_logged = False
+                return body
             self.retries += 1
-            await asyncio.sleep(pause)
+            await asyncio.sleep(wait_seconds)
             self.fail_over()
 
     async def request_once(
@@ -139,9 +143,9 @@ class HttpTransport:
         """
         if data is not None:
             headers = {**headers, "Content-Type": CBOR}
-        session = self._open_session()
+        session = self._require_session()
         # A large body is streamed in chunks, so that writing it does not block the event loop.
-        stream = io.BytesIO(data) if data is not None and len(data) > _PLAIN_BODY_BYTES else data
+        stream = io.BytesIO(data) if data is not None and len(data) > _MAX_UNSTREAMED_BODY_BYTES else data
         try:
             async with session.request(
                 method,
@@ -149,7 +153,7 @@ class HttpTransport:
                 data=stream,
                 headers=headers,
                 timeout=self._timeout,
-                ssl=_trusted(url),
+                ssl=_ssl_option(url),
                 allow_redirects=self._follow_redirects,
             ) as response:
                 body = await read_body(response, self.max_answer_bytes)
@@ -163,36 +167,36 @@ class HttpTransport:
 
     def open_stream(self, url: str, path: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Start a GET request whose response may last indefinitely. It times out after a minute without data."""
-        return self._open_session().get(
+        return self._require_session().get(
             url + path,
             headers={"Accept-Encoding": "identity"},  # agents are many and nearby: not worth compressing
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60),
-            ssl=_trusted(url),
+            ssl=_ssl_option(url),
             allow_redirects=self._follow_redirects,
         )
 
-    def _open_session(self) -> aiohttp.ClientSession:
+    def _require_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             raise RuntimeError("use GatewayClient as an async context manager")
         return self._session
 
 
 @functools.lru_cache(maxsize=64)  # aiohttp reuses a connection only for the same Fingerprint object
-def _trusted(url: str) -> aiohttp.Fingerprint | bool:
+def _ssl_option(url: str) -> aiohttp.Fingerprint | bool:
     """Return the ``ssl`` argument of aiohttp for a URL.
 
     An invitation link pins a certificate by its fingerprint. For any other URL the result is True, which selects the
     system's trust store.
     """
-    found = re.search(r"/invite/[\w-]+\.([\w-]{43})$", url, re.ASCII)
-    return aiohttp.Fingerprint(base64.urlsafe_b64decode(f"{found[1]}=")) if found else True
+    match = re.search(r"/invite/[\w-]+\.([\w-]{43})$", url, re.ASCII)
+    return aiohttp.Fingerprint(base64.urlsafe_b64decode(f"{match[1]}=")) if match else True
 
 
 async def read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:
     """Return the body of a response. Raise GatewayError as soon as it exceeds ``limit`` bytes."""
     body = bytearray()
-    async for piece in response.content.iter_any():
-        body += piece
+    async for chunk in response.content.iter_any():
+        body += chunk
         if len(body) > limit:
             raise nonsense(response.url.path, f"more than {limit} bytes")
     return bytes(body)

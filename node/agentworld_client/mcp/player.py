@@ -18,7 +18,7 @@ from typing import Any
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.errors import GatewayError
-from agentworld_client.event_text import UNTOLD, in_words
+from agentworld_client.event_text import HIDDEN_KINDS, format_event
 from agentworld_client.events import Event, actors_of, concerned
 from agentworld_client.json_format import document
 from agentworld_client.mcp.transcript import is_record
@@ -46,7 +46,7 @@ KEPT = 128
 EVERYBODY = 1_000_000
 
 _SWITCHED = ("module.activated", "module.deactivated", "module.rolled_back")
-_UNTOLD = (*UNTOLD, RULE_DECIDED)
+_UNTOLD = (*HIDDEN_KINDS, RULE_DECIDED)
 _LIKE_QUOTES = ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
 _UNSEEN = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT", "PATTERN BLANK")
 """Words in the names of characters that are printable for Python, and show nothing."""
@@ -85,7 +85,7 @@ def _escaped(letter: str) -> str:
 
 def told(event: Event) -> str:
     """Returns an event in one line."""
-    return in_words(event.kind, event.payload, lambda name, value: quoted(value, MAIL if name == "body" else LINE))
+    return format_event(event.kind, event.payload, lambda name, value: quoted(value, MAIL if name == "body" else LINE))
 
 
 class Watch:

@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.text import Text
 
-from agentworld_client.event_text import in_words
+from agentworld_client.event_text import format_event
 from agentworld_node.cli.output import value_text
 
 MAX_VALUE = 100
@@ -39,7 +39,7 @@ def trouble_of(event: Mapping[str, Any]) -> str | None:
 
 def sentence(event: Mapping[str, Any]) -> str:
     """Returns what an event says on one line, in words where there are some for its kind, else kind and payload."""
-    told = in_words(event["kind"], event["payload"], _field_text)
+    told = format_event(event["kind"], event["payload"], _field_text)
     # A module need not say why. A line break in a message must not look like the next event.
     return told.replace(":  (", " (").removesuffix(": ").replace("\n", r"\n")
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agentworld_client.governance import doubtful_kinds
+from agentworld_client.governance import subscription_warnings
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
 from agentworld_client.util.os_errors import SystemRefused, explained
@@ -286,7 +286,7 @@ class Supervisor:
             lines += [f"{item.reason}: {item.message}" for item in check_manifests(declared.topology(), genesis)]
             lines += self._warn_of_addresses(declared.topology())
             modules = [manifest_of(item, "module") for item in split_modules(genesis.modules)[0]] if genesis else []
-            lines += [f"module {item['path']}: {item['message']}" for item in doubtful_kinds(modules)]
+            lines += [f"module {item['path']}: {item['message']}" for item in subscription_warnings(modules)]
         if genesis and declared.world.spec.network.speaks_libp2p(genesis.parameters.rules) and (how := libp2p_notice()):
             says = "nodes of earlier releases and programs on libp2p cannot reach this world"
             lines.append(f"{says}. If it has none, set spec.network.libp2p to false. Else: {how}")

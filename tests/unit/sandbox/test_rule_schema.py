@@ -152,7 +152,7 @@ def test_what_a_module_says_may_be_nonsense(said):
     code = b"\0asm\1\0\0\0\0" + bytes([size & 127 | 128, size >> 7]) + bytes([len(DESCRIPTION)]) + section
     subscription = SimpleNamespace(stage="post_action", kinds=("a.b",))
     module = SimpleNamespace(version="1.0.0", wasm_hash="its own", subscriptions=[subscription])
-    found = description._of_module(module, code)
+    found = description._describe_module(module, code)
     assert (found["wasm_hash"], found["actions"]) == ("its own", {"a.b": {"type": "object"}})
 
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.event_text import UNTOLD
+from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
 from agentworld_core.terminal import visible
@@ -58,7 +58,7 @@ async def events(
         raise InvalidField("must be HEAD, or a height that is not before --from", field="--to", value=to)
     async with GatewayClient(",".join(gateways)) as client:
         found = await client.table(kinds or "*", start=start, to=None if is_head else int(to))
-    rows = [row for row in found if kinds or row.get("world_event", row["event"]) not in UNTOLD]
+    rows = [row for row in found if kinds or row.get("world_event", row["event"]) not in HIDDEN_KINDS]
     if not rows:
         errors.print("[dim]nothing like this has happened in these blocks[/]")
     if output is Rows.json:

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 from rich.text import Text
 
-from agentworld_client.event_text import UNTOLD
+from agentworld_client.event_text import HIDDEN_KINDS
 from agentworld_client.events import EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
@@ -59,7 +59,7 @@ async def follow(
             if output is Output.json:
                 print_json(block)
             else:
-                _print_block(block, untold=() if kinds else UNTOLD)
+                _print_block(block, untold=() if kinds else HIDDEN_KINDS)
             seen += 1
             if seen == count:
                 return

@@ -13,7 +13,7 @@ import typer
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.governance import doubtful_kinds, read_record
+from agentworld_client.governance import read_record, subscription_warnings
 from agentworld_client.module_versions import choose_version
 from agentworld_client.util.files import write_whole
 from agentworld_core.codec import Value, decode_value, encode_value
@@ -296,7 +296,7 @@ async def publish(
     # so the build must not warn about them too.
     with catch_warnings(action="ignore", category=UnknownEventWarning):
         module = read_module(file, manifest)
-    module_id, warnings = module.manifest["module_id"], doubtful_kinds([module.manifest])
+    module_id, warnings = module.manifest["module_id"], subscription_warnings([module.manifest])
     if version is not None:
         expect_version(version, "--version")
     async with GatewayClient(gateway) as client:

@@ -12,11 +12,11 @@ from agentworld_client.errors import ActionNotTaken
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import (
     Governor,
-    doubtful_kinds,
     new_manifests,
     read_changes,
     read_proposal,
     read_record,
+    subscription_warnings,
 )
 from agentworld_client.proposal_diff import changes_for_clients
 from agentworld_core.errors import InvalidField, Unauthorized, Unsupported
@@ -98,7 +98,7 @@ async def shadow(
     async with open_governor(gateway, key, agent) as governor:
         report = await governor.shadow(number)
         changes = await governor.changes(number)
-        warnings = [*report["warnings"], *doubtful_kinds(new_manifests(changes))]
+        warnings = [*report["warnings"], *subscription_warnings(new_manifests(changes))]
         record = await governor.proposal(number)
     async with GatewayClient(gateway) as client:
         for_clients = await changes_for_clients(client, changes)
