@@ -1,7 +1,8 @@
-"""Archive as a source of blocks, blobs and directories; the verifier checks everything that it returns.
+"""Read an archive file as a source of blocks, blobs and membership directories.
 
-Opening one looks at every entry's header and reads only the small documents; blocks are read when they are asked for,
-each together with its journal and receipts, which must be those that the block names.
+Opening an archive scans the header of every entry, but reads only the small documents. A block is read on demand,
+together with its journal and receipts, which must have the hashes that the block references. Signatures and links are
+left to the verifier.
 """
 
 from __future__ import annotations
@@ -38,13 +39,15 @@ from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Gene
 DOCUMENT_LIMIT = 4 * 1024 * 1024
 BLOCK_LIMIT = 16 * 1024 * 1024
 RECEIPTS_LIMIT = 64 * 1024 * 1024
+# One call of `blocks` returns no further blocks once their journals and receipts exceed this size.
 BATCH_BYTES = 16 * 1024 * 1024
 
 
 class ArchiveSource:
-    """An open archive; use it as a context manager. Raises ArchiveDamaged wherever it is not what it must be.
+    """An open archive as a ``WorldSource``. Use it as a context manager.
 
-    One that a newer version wrote raises NewerFormat, and a file that is no archive as `export` writes it InvalidField.
+    The constructor and the methods raise ArchiveDamaged for corrupt content. The constructor raises NewerFormat for an
+    archive of a newer release, and InvalidField for a file that ``agentworld export`` did not write.
     """
 
     def __init__(self, path: Path):
@@ -70,24 +73,26 @@ class ArchiveSource:
         self.close()
 
     def close(self) -> None:
-        """Closes the file."""
+        """Close the archive file."""
         self._file.close()
 
     async def genesis(self) -> Genesis:
-        """Returns the genesis document."""
+        """Return the genesis document."""
         return self._genesis
 
     async def tip(self) -> Tip | None:
-        """Returns the height that the archive was made for."""
+        """Return the last block according to the archive's header, or None if the archive has no blocks."""
         header = self.header
         return Tip(header.height, header.block_hash, header.state_root) if header.height else None
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
-        """Returns consecutive blocks, each with a journal and receipts that are those it names."""
+        """Return up to ``limit`` consecutive blocks from height ``start``, after checking their journals and
+        receipts.
+        """
         return await asyncio.to_thread(self._read_blocks, start, limit)
 
     async def block(self, block: str | int) -> BlockBundle:
-        """Returns the block of a height or hash."""
+        """Return a block by height, or by hash with a linear scan. Raise NotFound if the archive does not have it."""
         text = str(block)
         if text.isdecimal() and len(text) < 20 and 1 <= int(text) <= self.header.height:
             return (await self.blocks(int(text), limit=1))[0]
@@ -100,7 +105,7 @@ class ArchiveSource:
         raise NotFound("the archive has no such block", field="block", value=block)
 
     async def height_of_action(self, action_id: str) -> int | None:
-        """Returns the height of the block whose batch holds the action."""
+        """Scan the archive for an action and return the height of its block. Raise NotFound if it is not there."""
         check_hash(action_id, field="action_id")
         for height in range(1, self.header.height + 1):
             bundle, _ = self._read_block(height)
@@ -109,14 +114,17 @@ class ArchiveSource:
         raise NotFound("the archive has no such action", field="action_id", value=action_id)
 
     async def directory(self, epoch: int | None = None) -> Directory:
-        """Returns a directory epoch, the latest by default."""
+        """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""
         number = len(self._directories) if epoch is None else epoch
         if not 1 <= number <= len(self._directories):
             raise NotFound("the archive has no such epoch", field="epoch", value=epoch)
         return self._directories[number - 1]
 
     async def blob(self, content_hash: str) -> bytes:
-        """Returns the bytes of a content id; at once for those of blocks that were just read and of the snapshot."""
+        """Return the blob with a content hash, or raise NotFound.
+
+        Blobs of the snapshot and of the most recently read blocks are cached. Any other blob takes a linear scan.
+        """
         check_hash(content_hash, field="hash")
         found = self._near.get(content_hash) or self._snapshot_blobs().get(content_hash)
         for height in () if found is not None else range(1, self.header.height + 1):
@@ -129,7 +137,10 @@ class ArchiveSource:
         return found
 
     def check_rest(self, chain: ChainLinks) -> None:
-        """Raises unless header, directories and snapshot are those of the verified chain; only at its whole height."""
+        """Raise ArchiveDamaged unless the archive's header, directories and snapshot match a verified chain.
+
+        Does nothing if ``chain`` has not reached the archive's last height.
+        """
         header = self.header
         if chain.height != header.height:
             return
@@ -151,7 +162,7 @@ class ArchiveSource:
             raise ArchiveDamaged("is another state than the block's", entry="snapshot", height=height)
 
     def _read_frame(self) -> None:
-        """Reads all but the blocks, and notes where these begin."""
+        """Read the header, genesis and directories, and record the file offsets of the blocks and the snapshot."""
         entries = ArchiveEntries(self._file)
         check_format(entries.take(HEADER_NAME, limit=DOCUMENT_LIMIT))
         entries.offset = 0
@@ -177,6 +188,7 @@ class ArchiveSource:
             raise ArchiveDamaged("is left over", entry=(entries.peek() or ("",))[0])
 
     def _find_blocks(self, entries: ArchiveEntries) -> None:
+        """Skip over the block entries, check their order and number, and record the offset of each block."""
         while True:
             offset = entries.offset
             found = entries.peek()
@@ -213,7 +225,7 @@ class ArchiveSource:
         return tuple(found)
 
     def _read_block(self, height: int) -> tuple[BlockBundle, dict[str, bytes]]:
-        """Returns a block and what it names, by content id."""
+        """Read a block, and return it with its verified journal and receipt blobs by content hash."""
         entries = ArchiveEntries(self._file)
         entries.offset = self._offsets[height - 1]
         bundle = entries.message(BlockBundle, block_name(height), limit=BLOCK_LIMIT, height=height)
@@ -253,7 +265,7 @@ class ArchiveSource:
         return found
 
     def _snapshot_blobs(self) -> dict[str, bytes]:
-        """Returns the manifest and the chunks, which together are as large as the state; they are kept once read."""
+        """Return the snapshot's manifest and chunks by content hash. They are as large as the state, and are cached."""
         if self._snapshot is None:
             self._snapshot = self._read_snapshot() if self._snapshot_offset else {}
         return self._snapshot

@@ -1,4 +1,7 @@
-"""Reader and writer of archive files: entries in their one valid order, each within its size limit."""
+"""Read and write the entries of an archive file.
+
+An archive is a tar file in a canonical form: its entries have exactly one valid order, and each has a size limit.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ _PIECE = 1024 * 1024
 
 
 class ArchiveDamaged(VerificationFailed):
-    """An archive is not what it says it is: cut off, changed, or made by something else; ``place`` names the entry."""
+    """An archive is truncated, modified or otherwise corrupt. ``place`` names the affected entry."""
 
     code: ClassVar[str] = "archive_damaged"
 
@@ -36,11 +39,14 @@ class ArchiveDamaged(VerificationFailed):
 
 
 _COMPRESSED = {b"\x1f\x8b": "gzip", b"BZh": "bzip2", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd", b"PK\3\4": "zip"}
-"""How the files of programs that compress begin."""
+"""The magic numbers of compressed files, with the program that writes each format."""
 
 
 def check_exported(file: BinaryIO, path: Path) -> None:
-    """Raises InvalidField for a file that is not as `export` writes them: that is no word about the world in it."""
+    """Raise InvalidField if a file is empty, compressed, repacked, or not an archive of a world at all.
+
+    These are usage errors. Unlike ArchiveDamaged, they do not imply that the world's data is invalid.
+    """
     first, remedy = file.read(BLOCK_BYTES), "give the file that `agentworld export` wrote"
     program = next((name for begin, name in _COMPRESSED.items() if first.startswith(begin)), None)
     if program is not None:
@@ -57,6 +63,7 @@ def check_exported(file: BinaryIO, path: Path) -> None:
 
 
 def _is_foreign_tar(header: bytes) -> bool:
+    """Return whether this is a valid tar header that is not in the canonical form of our archives."""
     try:
         tarfile.TarInfo.frombuf(header, "utf-8", "surrogateescape")
     except tarfile.HeaderError:
@@ -69,14 +76,14 @@ def _is_foreign_tar(header: bytes) -> bool:
 
 
 class ArchiveEntries:
-    """The entries of an open archive file, read from any offset where one begins."""
+    """A sequential reader of an archive's entries. ``offset`` can be set to the start of any entry."""
 
     def __init__(self, file: BinaryIO):
         self._file = file
         self.offset = 0
 
     def peek(self) -> tuple[str, int] | None:
-        """Returns name and size of the entry at the offset, None at the end of the archive."""
+        """Return the name and size of the next entry without advancing, or None at the end of the archive."""
         self._file.seek(self.offset)
         data = self._file.read(BLOCK_BYTES)
         if data == END[:BLOCK_BYTES]:
@@ -92,7 +99,7 @@ class ArchiveEntries:
             raise ArchiveDamaged(str(error), entry=f"offset {self.offset}", cause_code=error.code) from error
 
     def skip(self) -> str | None:
-        """Passes over an entry unread and returns its name, None at the end of the archive."""
+        """Skip the next entry and return its name, or None at the end of the archive."""
         found = self.peek()
         if found is None:
             return None
@@ -101,7 +108,11 @@ class ArchiveEntries:
         return name
 
     def take(self, name: str, *, limit: int, height: int = 0) -> bytes:
-        """Returns the content of the entry at the offset, which must have this name, and goes on behind it."""
+        """Read the next entry and return its content.
+
+        Raises ArchiveDamaged, which reports ``height``, if the entry is not called ``name``, is larger than ``limit``
+        bytes, or is truncated.
+        """
         found = self.peek()
         if found is None or found[0] != name:
             says = "is missing" if found is None else f"is missing, {found[0]!r} is in its place"
@@ -118,7 +129,7 @@ class ArchiveEntries:
         return data
 
     def message(self, kind: type[_T], name: str, *, limit: int, height: int = 0) -> _T:
-        """Returns the message that the next entry, which must have this name, encodes."""
+        """Read the next entry, which must be called ``name``, and decode it as a message of type ``kind``."""
         data = self.take(name, limit=limit, height=height)
         try:
             return decode(kind, data, limit=limit)
@@ -127,7 +138,7 @@ class ArchiveEntries:
 
 
 class ArchiveWriter:
-    """Writes entries one after the other; knows the content id of all it has written."""
+    """Writes the entries of an archive in sequence, and hashes the output as it goes."""
 
     def __init__(self, file: BinaryIO):
         self._file = file
@@ -135,13 +146,13 @@ class ArchiveWriter:
         self.size = 0
 
     def add(self, name: str, data: bytes) -> None:
-        """Writes an entry."""
+        """Append an entry with its header and padding."""
         self._write(entry_header(name, len(data)))
         self._write(data)
         self._write(bytes(padding(len(data))))
 
     def finish(self) -> str:
-        """Writes the end and returns the content id of the whole archive."""
+        """Write the end-of-archive marker, and return the content hash of the whole file."""
         self._write(END)
         return self._hasher.content_id()
 
@@ -153,9 +164,9 @@ class ArchiveWriter:
 
 @contextmanager
 def new_file(path: Path) -> Iterator[BinaryIO]:
-    """Yields a file that gets its name when everything is written and on the disk, and is removed otherwise.
+    """Open a new file for writing. It appears at ``path`` only if the ``with`` block succeeds, and is then durable.
 
-    Raises InvalidField when the name is taken or the folder cannot be written to.
+    Raises InvalidField if the path already exists or cannot be written.
     """
     if path.exists():
         raise InvalidField("exists already", field="file", value=path, remedy="take another name")
@@ -167,7 +178,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def file_hash(path: Path) -> str:
-    """Returns the content id of a whole file, read in pieces."""
+    """Return the content hash of a file, without reading it into memory at once."""
     hasher = ContentHasher()
     with path.open("rb") as file:
         while piece := file.read(_PIECE):

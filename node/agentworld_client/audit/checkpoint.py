@@ -1,4 +1,4 @@
-"""Verification that starts at a snapshot whose state root a quorum has signed."""
+"""Start verification at a snapshot whose state root a quorum has signed, instead of at the genesis."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from agentworld_core.messages import BlockBundle, Directory, Genesis
 
 
 def is_missing(error: AgentWorldError) -> bool:
-    """True when the error says that something is not there, from a node or a file."""
+    """Return whether an error from any kind of source means that the requested item does not exist."""
     return error.code.endswith("not_found")
 
 
 def prove_genesis(genesis: Genesis) -> None:
-    """Raises VerificationFailed, whose place is the field, unless the document can begin a world.
+    """Raise VerificationFailed, with the offending field as ``place``, unless a genesis document is valid.
 
-    Whatever is computed from a document that another party serves comes after this.
+    Call this before computing anything from a genesis that comes from an untrusted source.
     """
     try:
         check_genesis(genesis)
@@ -30,10 +30,10 @@ def prove_genesis(genesis: Genesis) -> None:
 
 
 async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> ChainState:
-    """Returns the verified chain at the newest snapshot at or below the height, at the genesis when that is gone.
+    """Return the verified chain state at the latest snapshot at or below ``height``.
 
-    Raises VerificationFailed for a genesis that is wrong, or a snapshot that is there and wrong; what the source raises
-    passes through.
+    Falls back to the genesis if the source does not have that snapshot. Raises VerificationFailed if the genesis or the
+    snapshot is invalid. Errors from reading the snapshot's block pass through.
     """
     prove_genesis(genesis)
     place = height - height % genesis.parameters.snapshot_interval
@@ -53,7 +53,7 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
 
 
 async def fetch_snapshot(source: WorldSource, bundle: BlockBundle) -> dict[str, bytes]:
-    """Returns the manifest and the chunks of a block's snapshot by content id, nothing when it has none."""
+    """Fetch the manifest and chunks of a block's snapshot, by content hash. The result is empty if it has none."""
     reference = bundle.block.snapshot_ref
     if reference is None:
         return {}
@@ -65,7 +65,7 @@ async def fetch_snapshot(source: WorldSource, bundle: BlockBundle) -> dict[str, 
 
 
 async def fetch_directories(source: WorldSource, last: int) -> list[Directory]:
-    """Returns the directories from epoch 1 to at most the last one asked for, as far as there are any."""
+    """Fetch the membership directories from epoch 1 to epoch ``last``, stopping at the first missing one."""
     found: list[Directory] = []
     for epoch in range(1, last + 1):
         try:

@@ -1,8 +1,8 @@
-"""Search for the first difference of two sources: the height by bisection, then the action.
+"""Find the first difference between two sources of a world: the height by bisection, and then the action.
 
-No source is believed. Each block names the one before it by hash, so the blocks of one height being the same means that
-all before are; and what is reported is shown by the two blocks themselves, which both follow the same parent. For that
-some log2(height) blocks of each side are read, and of the block in question one journal segment and the receipts.
+Neither source is trusted. Each block contains its parent's hash, so if two chains have the same block at a height, they
+agree on all earlier blocks. A divergence is proven by two different blocks with the same parent. The search reads about
+log2(height) blocks from each source, plus one journal segment and the receipts of the divergent block.
 """
 
 from __future__ import annotations
@@ -34,7 +34,11 @@ SIDES = ("one says", "the other says")
 
 @dataclass(frozen=True, kw_only=True)
 class Verdict:
-    """What executing a block again says of it: right, or what is wrong and which action makes it so."""
+    """The result of replaying one of two divergent blocks.
+
+    ``right`` is true if the block is valid. Otherwise ``error`` says why not, and ``difference`` names the first action
+    with a wrong result, if that is known.
+    """
 
     right: bool
     error: str = ""
@@ -43,12 +47,12 @@ class Verdict:
 
 @dataclass(frozen=True, kw_only=True)
 class Divergence:
-    """The first height at which two sources have another block on top of the same parent.
+    """The first height at which two sources have different blocks with the same parent.
 
-    ``fields`` are those of the block that differ, ``position`` and ``actions`` the first place at which the batches do
-    and the ids of the actions there (-1 and empty where the batches are the same; an id is empty where a batch ends).
-    ``difference`` is the first action of one and the same batch with another result, as far as the sources serve it.
-    ``verdicts`` are what executing both blocks says, when that was asked for.
+    ``fields`` names the block fields that differ. If the batches differ, ``position`` is the first index at which they
+    do, and ``actions`` has the two action ids there, with an empty id for a batch that has ended. If the batches are
+    equal, ``position`` is -1, and ``difference`` is the first action with a different result, provided that the sources
+    serve the results. ``verdicts`` has the result of replaying each block, if a replay was requested.
     """
 
     height: int
@@ -62,7 +66,7 @@ class Divergence:
     verdicts: tuple[Verdict, ...] = ()
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the divergence as a JSON object."""
         return {
             **{field.name: getattr(self, field.name) for field in dataclasses.fields(self)},
             "difference": _document(self.difference),
@@ -75,9 +79,9 @@ class Divergence:
 
 @dataclass(frozen=True, kw_only=True)
 class Comparison:
-    """What comparing two sources came to: they agree up to ``agreed``; ``compared`` is the last height that both have.
+    """The result of comparing two sources up to height ``compared``. They agree up to height ``agreed``.
 
-    ``probes`` counts the heights whose blocks were compared.
+    ``probes`` is the number of heights whose blocks were fetched. ``divergence`` is None if the sources agree.
     """
 
     agreed: int
@@ -95,12 +99,13 @@ async def compare(
     up_to: int | None = None,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> Comparison:
-    """Returns where two sources of a world part, or that they agree up to the last height that both have.
+    """Find the first block at which two sources of a world differ, up to ``up_to`` or their last common height.
 
-    With ``replay`` the state before that height is rebuilt from the newest snapshot that both share, and each of the
-    two blocks is validated by executing it; ``sandbox`` runs the world's modules. Raises VerificationFailed for a
-    source whose blocks do not follow each other or whose genesis is another one, NotAvailable when ``up_to`` is not
-    reached.
+    With ``replay``, the state before that block is rebuilt from the latest snapshot, and both versions of the block are
+    executed to find out which is valid. ``sandbox`` runs the world's modules.
+
+    Raises VerificationFailed if the sources have different genesis documents or a source's blocks do not form a chain.
+    Raises NotAvailable if a source has not reached ``up_to``.
     """
     genesis = await one.genesis()
     if genesis_hash(genesis) != genesis_hash(await other.genesis()):
@@ -133,7 +138,7 @@ async def compare(
 
 
 class _Probing:
-    """Compares the blocks of a height and keeps what the search will need at its end."""
+    """Compares two sources at single heights, and remembers the last matching hash and the last differing blocks."""
 
     def __init__(self, one: WorldSource, other: WorldSource):
         self._sources = (one, other)
@@ -142,7 +147,7 @@ class _Probing:
         self.count = 0
 
     async def same(self, height: int) -> bool:
-        """True when both sources have the same block at a height."""
+        """Return whether both sources have the same block at a height."""
         self.count += 1
         pair = (await _block(self._sources[0], height), await _block(self._sources[1], height))
         first, second = (block_hash_of(bundle.block) for bundle in pair)
@@ -153,7 +158,7 @@ class _Probing:
         return True
 
     def blocks(self, height: int) -> tuple[BlockBundle, BlockBundle]:
-        """Returns the blocks of the last height that was found to differ."""
+        """Return the two blocks at ``height``, which must be the last height that was found to differ."""
         return self._parted[height]
 
 
@@ -167,6 +172,7 @@ async def _common_height(one: WorldSource, other: WorldSource, up_to: int | None
 
 
 async def _block(source: WorldSource, height: int) -> BlockBundle:
+    """Fetch the block at a height. Raise VerificationFailed if the source serves none or a different one."""
     found = await source.blocks(height, limit=1)
     if not found:
         raise _inconsistent("the source announces a later height, but does not serve this block", height, "blocks")
@@ -180,7 +186,7 @@ def _inconsistent(message: str, height: int, place: str) -> VerificationFailed:
 
 
 async def _describe(pair: tuple[BlockBundle, BlockBundle], one: WorldSource, other: WorldSource) -> Divergence:
-    """Returns what differs between two blocks of one height."""
+    """Describe how two blocks at the same height differ."""
     first, second = pair[0].block, pair[1].block
     fields = tuple(
         field.name
@@ -204,7 +210,7 @@ async def _describe(pair: tuple[BlockBundle, BlockBundle], one: WorldSource, oth
 
 def _results(source: WorldSource, bundle: BlockBundle) -> Results:
     async def fetch(content_hash: str) -> bytes:
-        # A source that reads blobs with their block has passed on to others since.
+        # An archive caches only the blobs of the blocks that it read last, so read this block again first.
         await source.blocks(bundle.block.height, limit=1)
         return await source.blob(content_hash)
 
@@ -212,7 +218,7 @@ def _results(source: WorldSource, bundle: BlockBundle) -> Results:
 
 
 async def _shared_chain(one: WorldSource, other: WorldSource, height: int) -> ChainState:
-    """Returns the verified chain after a height at which both agree: from the one, or where that has gaps the other."""
+    """Return the verified chain state at a height where the sources agree, from ``other`` if ``one`` fails."""
     try:
         return await chain_at(one, await one.genesis(), height)
     except AgentWorldError:
@@ -220,6 +226,7 @@ async def _shared_chain(one: WorldSource, other: WorldSource, height: int) -> Ch
 
 
 async def _verdict(chain: ChainState, bundle: BlockBundle, source: WorldSource) -> Verdict:
+    """Replay a block on top of ``chain``, and return whether it is valid and, if not, why."""
     try:
         replay_bundle(chain, bundle)
     except SandboxFault:

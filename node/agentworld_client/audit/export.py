@@ -1,7 +1,7 @@
-"""Export of a verified world up to a height into one archive.
+"""Verify a world up to a height and export it as one archive file.
 
-Journals, receipts and the snapshot are written as execution gives them, which is what the blocks name; the source is
-asked for nothing but its genesis and its blocks, and need not hold anything else any more.
+The export replays every block, and writes the journals, receipts and snapshot that the replay produces. These have the
+hashes that the blocks reference, so the source needs to provide only the genesis and the blocks.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ __all__ = ["ExportReport", "export"]
 
 @dataclass(frozen=True, kw_only=True)
 class ExportReport:
-    """What was written: an archive of these bytes, whose content id is ``archive_hash``."""
+    """The result of an export: the archive's path, content hash and size, and the last block that it contains."""
 
     file: Path
     archive_hash: str
@@ -51,7 +51,7 @@ class ExportReport:
     snapshot_height: int
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the report as a JSON object."""
         return {**dataclasses.asdict(self), "file": str(self.file)}
 
 
@@ -64,10 +64,13 @@ async def export(
     sandbox: Sandbox | None = None,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> ExportReport:
-    """Writes the archive of a height, default the newest, and returns what it is; on any error there is no file.
+    """Replay a world up to ``height`` (default: the latest block), write it to an archive, and return a report.
 
-    The same blocks and certificates give the same bytes. ``sandbox`` is that of a verifier. Raises what
-    ``Verifier.verify`` raises, and InvalidField when the file exists already or cannot be written.
+    The same blocks and certificates always give the same bytes. ``trusted_genesis`` is the expected genesis hash, and
+    ``sandbox`` runs the world's modules. ``progress`` is called with the current height and the target height.
+
+    Raises VerificationFailed for invalid data, NotAvailable if the source has not reached ``height``, and InvalidField
+    if ``path`` exists or cannot be written. No file is left behind after an error.
     """
     genesis = await source.genesis()
     with new_file(path) as file:
@@ -107,7 +110,10 @@ async def export(
 
 
 async def _tip(source: WorldSource, height: int | None) -> Tip | None:
-    """Returns what the source says of the height; it is proved while the blocks are replayed."""
+    """Return the block hash and state root that the source claims for a height, or None for height 0.
+
+    The claim is checked against the replay afterward.
+    """
     tip = await source.tip()
     newest = 0 if tip is None else tip.height
     if height is None or height == newest:
@@ -122,7 +128,7 @@ async def _tip(source: WorldSource, height: int | None) -> Tip | None:
 
 
 class _Exporter:
-    """Writes each block as it is executed, and keeps the state that the snapshot is cut from."""
+    """Writes each replayed block to the archive, and keeps the state at the snapshot height."""
 
     def __init__(self, writer: ArchiveWriter):
         self._writer = writer

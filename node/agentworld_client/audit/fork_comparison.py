@@ -1,7 +1,7 @@
-"""Comparison of a world with the one that it goes on from, or of two that go on from the same place.
+"""Compare a fork with its parent world, or with a sibling that was forked at the same height.
 
-All their blocks are others, since each world signs for itself. What can be the same is what agents do, in its order,
-and what comes of it.
+Their blocks always differ, because each world has its own signatures. We therefore compare the sequence of the agents'
+actions and their outcomes.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ RECEIPTS_LIMIT = 64 * 1024 * 1024
 
 @dataclass(frozen=True, kw_only=True)
 class Deed:
-    """An action of a world, and what came of it."""
+    """An action of a world together with its receipt."""
 
     action: ActionEnvelope
     receipt: Receipt
 
     def is_like(self, other: Deed) -> bool:
-        """True when the same agent did the same in another world, and the same came of it."""
+        """Return whether two actions have the same agent, kind, payload and outcome."""
         return self._told() == other._told()
 
     def _told(self) -> tuple[object, ...]:
@@ -51,10 +51,10 @@ class Deed:
         return action.actor_id, action.action_kind, action.payload_cbor, outcome
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form: the receipt, and what was done."""
+        """Return the JSON receipt, extended by the action's agent, kind and payload."""
         action = self.action
         payload: Value = action.payload_cbor
-        with suppress(MalformedEncoding):  # which the world has refused
+        with suppress(MalformedEncoding):  # the world refused such a payload; show its bytes
             payload = decode_value(action.payload_cbor)
         done = {"actor_id": action.actor_id, "kind": action.action_kind, "payload": document(payload)}
         return {**receipt_document(self.receipt), **done}
@@ -62,11 +62,14 @@ class Deed:
 
 @dataclass(frozen=True, kw_only=True)
 class Futures:
-    """Where two worlds were one, and since then the number of their actions that are alike, and the first that are not.
+    """The result of comparing two worlds since their common fork point, ``origin``.
 
-    ``worlds`` are their ids, ``modules`` the rules that each began with instead of those from before. With
-    ``other_keys`` the agents of the two are shown to have other keys. ``parameters`` are those with two values, by
-    module and name; with ``only_parameters`` the modules say that nothing else of their texts differs.
+    ``alike`` is the number of leading actions that match, and ``parted`` is the first pair that does not, if any.
+    ``worlds`` has the two world ids, and ``modules`` the modules that each replaced at the fork. ``other_keys`` is true
+    if the agents are known to have different keys in the two worlds.
+
+    ``parameters`` has the module parameters that differ, as pairs by module and name. ``only_parameters`` is true if,
+    according to the modules' descriptions, their source code is otherwise the same.
     """
 
     origin: FirstState
@@ -79,7 +82,7 @@ class Futures:
     only_parameters: bool = False
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the comparison as a JSON object."""
         names = ("world_id", "genesis_hash", "height", "state_root")
         return {
             "origin": {name: getattr(self.origin, name) for name in names},
@@ -96,9 +99,10 @@ class Futures:
 async def compare_futures(
     one: WorldSource, other: WorldSource, *, progress: Callable[[int, int], None] = lambda _done, _goal: None
 ) -> Futures | None:
-    """Returns what two worlds have in common, None unless one goes on from the other, or both from the same place.
+    """Compare the actions of two worlds since their fork point.
 
-    Raises VerificationFailed when the earlier world has another state there than the later one says.
+    Returns None unless one world is a fork of the other, or both were forked from the same world at the same height.
+    Raises VerificationFailed if the parent's state at the fork point is not the one that the fork claims.
     """
     documents = await one.genesis(), await other.genesis()
     firsts = embedded_state(documents[0]), embedded_state(documents[1])
@@ -141,7 +145,7 @@ async def compare_futures(
 
 
 def name_of(manifest: Mapping[str, Value]) -> str:
-    """Returns the id and the version of a module."""
+    """Return a module's id and version, separated by a space."""
     return f"{manifest['module_id']!s} {manifest['version']!s}"
 
 
@@ -150,13 +154,16 @@ def _place(first: FirstState) -> tuple[str, int]:
 
 
 def _new_modules(genesis: Genesis) -> dict[str, Any]:
-    """Returns what the modules that a genesis brings say of themselves."""
+    """Return the descriptions of the modules that a genesis includes, by module id."""
     modules = [(parse_manifest(manifest_of(one, "modules")), one.code) for one in split_modules(genesis.modules)[0]]
     return dict(described_by(modules)["modules"])
 
 
 def _differing(one: dict[str, Any], other: dict[str, Any]) -> tuple[dict[str, dict[str, list[Any]]], bool]:
-    """Returns the parameters of described modules that have two values, and whether all else is the same."""
+    """Compare the parameters in two sets of module descriptions.
+
+    Returns the differing values by module and name, and whether they are the only difference between the modules.
+    """
     found = {}
     for module in sorted(one.keys() & other.keys()):
         ours, theirs = one[module].get("parameters"), other[module].get("parameters")
@@ -168,7 +175,7 @@ def _differing(one: dict[str, Any], other: dict[str, Any]) -> tuple[dict[str, di
 
 
 async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) -> str:
-    """Returns the state root of the earlier world where the later one begins."""
+    """Verify that the parent world had the fork's initial state, and return the parent's state root at that height."""
     height = origin.height
     found = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
     if found != origin.state_root:
@@ -177,14 +184,17 @@ async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) ->
 
 
 def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
-    """In a program the agents have other keys. With those of the other state it must be that very one."""
+    """Raise VerificationFailed unless the fork's initial state equals ``other`` apart from the agents' keys.
+
+    An in-process fork gives its agents different keys, which changes the state root.
+    """
     if with_agent_keys(origin, agent_keys_of(other)).state_root != root:
         says = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
         raise VerificationFailed(says, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
 
 
 async def _deeds(source: WorldSource, start: int) -> AsyncIterator[Deed]:
-    """Yields all actions from a height on, in their order."""
+    """Yield each action from height ``start`` on with its receipt, in execution order."""
     while bundles := await source.blocks(start):
         for bundle in bundles:
             if bundle.batch.actions:

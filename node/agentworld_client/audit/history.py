@@ -1,7 +1,8 @@
-"""State of a world at any height, rebuilt from verified journals.
+"""Rebuild the state of a world at any height from verified journals.
 
-The blocks' hashes, links, signatures and certificates are checked, and each journal must lead to the state root that
-the quorum signed. Nothing is taken from the source on trust.
+A block's journal is the list of its events. Applying it to the previous state gives the next state without running any
+module. Each block's hash, link, signatures and certificate are checked, and its journal must lead to the state root
+that the quorum signed. The source is not trusted.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from agentworld_core.world.tree import Tree
 
 @dataclass(frozen=True)
 class Step:
-    """A verified block with its events, the state before it, and the chain after it with its state."""
+    """One verified block with its events, the state ``before`` it, and the ``chain`` state after it."""
 
     bundle: BlockBundle
     events: tuple[WorldEvent, ...]
@@ -36,9 +37,9 @@ class Step:
 
 
 async def walk(source: WorldSource, chain: ChainState, up_to: int) -> AsyncIterator[Step]:
-    """Yields every height after the chain's head up to the given one.
+    """Verify each block after the head of ``chain`` up to height ``up_to``, apply its journal, and yield the result.
 
-    Raises VerificationFailed that names the first bad height, NotAvailable when the source ends before.
+    Raises VerificationFailed with the first bad height, and NotAvailable if the source ends earlier.
     """
     while chain.height < up_to:
         bundles = await source.blocks(chain.height + 1, limit=min(64, up_to - chain.height))
@@ -65,7 +66,10 @@ async def state_at(
     *,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> Tree:
-    """Returns the verified state after a height; the same errors as ``walk``."""
+    """Return the verified state tree after the block at ``height``.
+
+    Raises VerificationFailed for invalid data, and NotAvailable if the source ends earlier.
+    """
     return (await chain_at(source, genesis, height, progress=progress)).tree
 
 
@@ -76,7 +80,10 @@ async def chain_at(
     *,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> ChainState:
-    """Returns the verified chain after a height, or the newest, with its state; the same errors as ``walk``."""
+    """Return the verified chain state after the block at ``height``, or after the latest block if it is None.
+
+    Raises VerificationFailed for invalid data, and NotAvailable if the source ends earlier.
+    """
     if height is None:
         height = 0 if (tip := await source.tip()) is None else tip.height
     chain = await chain_before(source, genesis, height)
@@ -87,7 +94,7 @@ async def chain_at(
 
 
 async def fetch_events(source: WorldSource, bundle: BlockBundle) -> tuple[WorldEvent, ...]:
-    """Returns the events of a block; raises a typed error unless they are those that the block names."""
+    """Fetch the events of a block. Raise HashMismatch if they do not match the block's event root."""
     segments = bundle.block.segments
     blobs = {segment.content_hash: await source.blob(segment.content_hash) for segment in segments}
     events = read_events(segments, blobs.__getitem__)

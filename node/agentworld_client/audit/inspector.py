@@ -1,7 +1,7 @@
-"""Inspection of one block, state value, receipt, snapshot or segment, with its proof.
+"""Look up one block, state value, receipt, snapshot or journal segment, and verify it.
 
-Each answer is a JSON document with ``proof``, the sentences that say what was checked. Nothing that fails a check is
-returned: VerificationFailed says what is wrong.
+Each result is a JSON document whose ``proof`` is a list of sentences that describe the checks. If a check fails,
+VerificationFailed is raised and no data is returned.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ RECEIPTS_LIMIT = 64 * 1024 * 1024
 
 
 class Inspector:
-    """Looks into one world, of which only the genesis document is trusted."""
+    """Verified lookups in one world. Only the genesis document is trusted, not the source."""
 
     def __init__(self, source: WorldSource, genesis: Genesis):
         self._source = source
@@ -41,11 +41,14 @@ class Inspector:
 
     @classmethod
     async def open(cls, source: WorldSource, *, trusted_genesis: str | None = None) -> Inspector:
-        """Returns the inspector of a source; VerificationFailed when its genesis is wrong or not the trusted one."""
+        """Create an inspector from the source's own genesis.
+
+        Raises VerificationFailed if the genesis is invalid, or if its hash is not ``trusted_genesis``.
+        """
         return cls(source, await check_trusted(source, trusted_genesis))
 
     async def block(self, name: str) -> dict[str, Any]:
-        """Returns the block of a height or hash."""
+        """Return a verified block with its actions and certificate. ``name`` is a height or a block hash."""
         bundle = await self._bundle(name)
         block = bundle.block
         return {
@@ -60,10 +63,10 @@ class Inspector:
         }
 
     async def state(self, key: str, *, height: int | None = None) -> dict[str, Any]:
-        """Returns what the state holds under a key, at the head or at a height; raises NotFound when that is nothing.
+        """Return the verified value of a state key after block ``height`` (default: the latest).
 
-        A node proves the value of its head by the state tree. For another height, or without a node, the state is
-        rebuilt from verified journals.
+        A gateway proves a value of its latest state with a Merkle proof. For an explicit height or another kind of
+        source, the state is rebuilt from verified journals. Raises NotFound if the key does not exist.
         """
         if not 0 < len(key.encode()) <= MAX_KEY_BYTES:
             raise InvalidField(f"must have 1 to {MAX_KEY_BYTES} bytes", field="key", value=key)
@@ -81,9 +84,10 @@ class Inspector:
     async def entries(
         self, prefix: str, *, after: str = "", most: int = 10_000, height: int | None = None
     ) -> dict[str, Any]:
-        """Returns what the state holds under keys that begin so, behind ``after``: ``entries`` by key, in order.
+        """Return up to ``most`` state entries whose keys have a prefix and sort after ``after``, as ``entries`` by key.
 
-        It is the state that ``state`` looks into. Of its head a node proves no lists: ``proof`` is empty then.
+        For an explicit ``height`` or a source that is not a gateway, the state is rebuilt from verified journals. A
+        gateway cannot prove a list from its latest state, so ``proof`` is empty in that case.
         """
         if height is None and isinstance(self._source, GatewayClient):
             tip = await self._source.tip()
@@ -96,7 +100,10 @@ class Inspector:
         return {"height": at, "entries": listed, "proof": proof}
 
     async def receipt(self, action_id: str) -> dict[str, Any]:
-        """Returns the receipt of an action; ``status`` is ``pooled`` and nothing is proved while it only waits."""
+        """Return the verified receipt of an action.
+
+        While the action is in the mempool, ``status`` is ``pooled`` and ``proof`` is empty.
+        """
         check_hash(action_id, field="action_id")
         height = await self._source.height_of_action(action_id)
         if height is None:
@@ -116,7 +123,7 @@ class Inspector:
         return {"status": "committed", **document(found), "action": document(action), "proof": proof}
 
     async def snapshot(self, name: str) -> dict[str, Any]:
-        """Returns the snapshot of a height, or the one whose manifest has this content id."""
+        """Return the verified manifest of a snapshot. ``name`` is its height or the content hash of its manifest."""
         height = name
         if is_hash(name):
             with _proving(0):
@@ -140,7 +147,7 @@ class Inspector:
         return {"snapshot_ref": reference, **document(manifest), "size_bytes": size, "proof": proof}
 
     async def segment(self, content_hash: str) -> dict[str, Any]:
-        """Returns the events of a journal segment, and the block that names it."""
+        """Return the events of a journal segment, and the height of the block that references it, if one is found."""
         check_hash(content_hash, field="segment")
         data = await self._source.blob(content_hash)
         try:
@@ -149,7 +156,7 @@ class Inspector:
             raise NotFound("is no journal segment", field="segment", value=content_hash) from error
         proof = ["the events hash to the id that was asked for"]
         answer = {"segment": content_hash, "size_bytes": len(data), "height": None}
-        # A block is one tick of its world, so the events say themselves where to look for the block that names them.
+        # Each block is one tick, so the events' tick is the height of the block that should reference the segment.
         for bundle in await self._source.blocks(events[0].tick, limit=1) if events else ():
             if any(item.content_hash == content_hash for item in bundle.block.segments):
                 await self._check(bundle)
@@ -158,6 +165,10 @@ class Inspector:
         return {**answer, "events": document(events), "proof": proof}
 
     async def _proved(self, client: GatewayClient, key: str) -> tuple[int, str, bytes | None, list[str]]:
+        """Fetch a key with its Merkle proof, and verify the proof against a certified block.
+
+        Returns the height, the state root, the encoded value (None if the key is absent) and the proof sentences.
+        """
         answer = await client.state(key, proof=True)
         try:
             height, root = int(answer["height"]), str(answer["state_root"])
@@ -179,6 +190,7 @@ class Inspector:
         return height, root, data, proof
 
     async def _tree(self, height: int | None) -> tuple[int, Tree, list[str]]:
+        """Rebuild the state at a height, by default the latest. Return the height, the tree and the proof sentences."""
         if height is None:
             tip = await self._source.tip()
             height = 0 if tip is None else tip.height
@@ -186,7 +198,7 @@ class Inspector:
         return height, tree, [f"the state of height {height} was rebuilt from journals that certified blocks name"]
 
     async def _bundle(self, name: str) -> BlockBundle:
-        """Returns a block that a quorum of a directory, proved from the genesis on, has committed."""
+        """Fetch a block by height or hash, and verify that a quorum of a valid membership directory committed it."""
         if not is_hash(name) and not (name.isdecimal() and len(name) < 20):
             raise InvalidField("must be a height or a content id", field="id", value=name)
         bundle = await self._source.block(name)
@@ -208,6 +220,7 @@ class Inspector:
             check_standalone(bundle, self._directories[epoch - 1])
 
     async def _prove_directories(self, last: int) -> None:
+        """Fetch the membership directories up to epoch ``last``, and verify each against its predecessor."""
         found = [self._genesis.directory]
         for proposed in (await fetch_directories(self._source, last))[1:]:
             with _proving(0):
@@ -224,7 +237,10 @@ class Inspector:
 
 
 async def check_trusted(source: WorldSource, trusted_genesis: str | None) -> Genesis:
-    """Returns the genesis of a source; VerificationFailed when it is wrong or does not have the trusted hash."""
+    """Fetch and validate the genesis of a source.
+
+    Raises VerificationFailed if it is invalid, or if ``trusted_genesis`` is given and is not its hash.
+    """
     genesis = await source.genesis()
     prove_genesis(genesis)
     with _proving(0):
@@ -236,7 +252,10 @@ async def check_trusted(source: WorldSource, trusted_genesis: str | None) -> Gen
 
 @contextmanager
 def _proving(height: int) -> Iterator[None]:
-    """Turns what a failed check says into VerificationFailed; what is only missing stays an error of its own."""
+    """Translate the error of a failed check into VerificationFailed at ``height``.
+
+    Missing data, retryable errors and gateway errors pass through, because they are no evidence of invalid data.
+    """
     try:
         yield
     except VerificationFailed:

@@ -1,4 +1,4 @@
-"""State changes between two heights, with the events that caused them, from verified journals."""
+"""List the state changes between two heights, with the events that caused them, from verified journals."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from agentworld_core.world.tree import Tree
 
 @dataclass(frozen=True, kw_only=True)
 class Cause:
-    """The last event that touched a key; ``action_id`` is empty for the step's own events."""
+    """An event that changed a state key. ``action_id`` is empty if the block itself caused the event, not an action."""
 
     height: int
     event_id: int
@@ -30,9 +30,11 @@ class Cause:
 
 @dataclass(frozen=True, kw_only=True)
 class KeyChange:
-    """One key whose value differs: ``change`` is added, removed or changed; the values are decoded, None where absent.
+    """A state key whose value differs between two heights.
 
-    ``events`` counts the events between the two heights that touched the key, ``last`` is the last of them.
+    ``change`` is ``added``, ``removed`` or ``changed``. ``before`` and ``after`` are the decoded values, or None if the
+    key is absent. ``events`` is the number of events that touched the key between the heights, and ``last`` is the last
+    of them.
     """
 
     key: str
@@ -44,17 +46,20 @@ class KeyChange:
 
     @property
     def group(self) -> str:
-        """What kind of thing it belongs to: agent, object, mail, nonce, directory, meta or world."""
+        """The first segment of the key, such as ``agent``, ``object``, ``mail`` or ``nonce``."""
         return self.key.split("/", 1)[0]
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the change as a JSON object."""
         return {"group": self.group, **dataclasses.asdict(self)}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Changes:
-    """What differs from one height to another, in order of keys; going back in time swaps before and after."""
+    """The state keys that differ between two heights, in key order.
+
+    ``before`` is always the value at ``from_height``, even if that is the later height.
+    """
 
     from_height: int
     to_height: int
@@ -63,7 +68,7 @@ class Changes:
     keys: tuple[KeyChange, ...]
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the changes as a JSON object."""
         fields = {name: getattr(self, name) for name in ("from_height", "to_height", "from_root", "to_root")}
         return {**fields, "keys": [change.as_dict() for change in self.keys]}
 
@@ -76,9 +81,9 @@ async def changes_between(
     *,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> Changes:
-    """Returns what differs between two heights; 0 is the genesis.
+    """Return the state changes from height ``start`` to height ``end``, in either direction. Height 0 is the genesis.
 
-    Raises VerificationFailed that names the first bad height, NotAvailable when the source does not reach so far.
+    Raises VerificationFailed with the first bad height, and NotAvailable if the source ends earlier.
     """
     low, high = min(start, end), max(start, end)
     chain = await chain_before(source, genesis, low)
@@ -109,6 +114,7 @@ async def changes_between(
 def _note_causes(
     touched: dict[bytes, tuple[int, Cause]], height: int, tree: Tree, events: Iterable[WorldEvent]
 ) -> None:
+    """Apply a block's events to ``tree``, and update each changed key's event count and last cause in ``touched``."""
     draft = StateDraft(tree)
     for event in events:
         apply_event(draft, event)

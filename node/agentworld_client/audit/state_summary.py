@@ -1,4 +1,8 @@
-"""What has become of two worlds: where their newest states differ, in numbers and in a few rows."""
+"""Summarize how the states of two worlds differ, with statistics and a few example rows.
+
+The state is divided into parts: the active modules, the agents, the objects, the resources, the state of each module,
+and each table.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,10 @@ from agentworld_core.world.tree import Tree
 
 MOST_PARTS = 50
 MOST_NUMBERS = 20
-"""Fields of a part whose numbers are summed up; a row may have a field for each agent."""
+"""The maximum number of numeric fields that are summarized per part. A row may have a field for every agent."""
 
 _PARTS = {b"active": 1, b"agent": 1, b"object": 1, b"resource": 1, b"modstate": 2, b"row": 3}
-"""What the keys that are compared begin with, and how many of their words name a part. The others are bookkeeping."""
+"""The key prefixes that are compared, and how many key segments form a part's name. Other keys are bookkeeping."""
 _ABSENT: Any = object()
 
 
@@ -30,7 +34,11 @@ async def compare_outcomes(
     most: int,
     progress: Callable[[int, int], None] = lambda _done, _goal: None,
 ) -> dict[str, Any]:
-    """Returns the JSON form of what differs after a height, or the newest of each; raises as ``chain_at`` does."""
+    """Rebuild the states of two worlds, and return a JSON summary of their differences.
+
+    The states are those after height ``up_to``, or else after each world's latest block. ``most`` limits the
+    differences listed per part. Raises VerificationFailed for invalid data, and NotAvailable if a source ends earlier.
+    """
     chains = [await chain_at(source, await source.genesis(), up_to, progress=progress) for source in (one, other)]
     return {
         "heights": [chain.height for chain in chains],
@@ -40,9 +48,10 @@ async def compare_outcomes(
 
 
 def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
-    """Returns ``parts`` that differ, such as the agents or a table, each with its first ``most`` differences.
+    """Return a JSON summary of the ``parts`` in which two states differ, such as the agents or one table.
 
-    ``more_keys`` counts the keys that differ in parts beyond those. Pairs have the one, then the other.
+    Each part lists its first ``most`` differences. The number of parts is limited, and ``more_keys`` counts the
+    differing keys in the omitted parts. Pairs of values have ``one`` first and ``other`` second.
     """
     parts: dict[bytes, dict[str, Any]] = {}
     left_out = 0
@@ -70,7 +79,7 @@ def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
 
 
 def _value(key: bytes, data: bytes | None) -> Any:
-    """Returns what people see of a value of the state."""
+    """Decode a state value and keep the fields that matter to users. A missing key or a helper agent is ``_ABSENT``."""
     if data is None:
         return _ABSENT
     if key.startswith(b"modstate/"):
@@ -84,16 +93,19 @@ def _value(key: bytes, data: bytes | None) -> Any:
 
 
 def _differences(one: Any, other: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any, Any]]:
-    """Yields the paths at which two values differ, and what each has there; single fields before dicts of many."""
+    """Yield each path at which two values differ, with both values. Plain fields come before nested maps."""
     if isinstance(one, dict) and isinstance(other, dict):
         for name in sorted(one | other, key=lambda name: (isinstance(one.get(name, other.get(name)), dict), name)):
             yield from _differences(one.get(name, _ABSENT), other.get(name, _ABSENT), (*path, name))
-    elif one is _ABSENT or other is _ABSENT or encode_value(one) != encode_value(other):  # == takes 1 for True
+    elif one is _ABSENT or other is _ABSENT or encode_value(one) != encode_value(other):  # 1 == True in Python
         yield path, one, other
 
 
 def _summed_up(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
-    """Returns how many entries a part has, and of each field whose numbers differ their count, sum, least and most."""
+    """Return the entry counts under a key prefix in both states, and statistics of the numeric fields that differ.
+
+    The statistics are the count, sum, minimum and maximum.
+    """
     counts, fields = [0, 0], dict[tuple[str, ...], list[Any]]()
 
     def note(value: Any, path: tuple[str, ...], side: int) -> None:

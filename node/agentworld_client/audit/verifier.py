@@ -1,8 +1,8 @@
-"""Verifier of a world from its genesis: every hash, link, signature and certificate.
+"""Verify a world's chain from its genesis: every hash, link, signature and commit certificate.
 
-With replay every batch is executed again too. The blocks may come from any node, from a data folder or an archive. What
-they must agree with is the genesis document (pin its hash to leave nothing to trust) and, through it, the governance
-keys, the directories they signed and the validators those directories name.
+With replay, every batch of actions is also executed again. The blocks may come from any source, because the only root
+of trust is the genesis document. It names the governance keys, which sign the membership directories, which name the
+validators that sign the blocks. Pin the genesis hash so that nothing has to be trusted.
 """
 
 from __future__ import annotations
@@ -51,11 +51,11 @@ BUNDLE_LIMIT = 32 * 1024 * 1024
 
 @dataclass(frozen=True)
 class VerificationReport:
-    """What was proved: heights ``from_height`` to ``height`` of the world of this genesis lead to ``state_root``.
+    """The result of a verification: the blocks from ``from_height`` to ``height`` lead to ``state_root``.
 
-    ``replayed`` says whether they were executed again, or only hashes, links, signatures and certificates checked.
-    ``signers`` are the validators whose votes decided the last block that was checked, members of ``epoch``. From each
-    height in ``renewals`` on the validators are such as governance alone has brought in.
+    ``replayed`` is true if the blocks were executed again, and false if only hashes, links, signatures and certificates
+    were checked. ``signers`` are the validators that certified the last block, as members of ``epoch``. ``renewals``
+    are the heights at which governance replaced the validators on its own authority (a rekey).
     """
 
     world_id: str
@@ -74,16 +74,16 @@ class VerificationReport:
     renewals: tuple[int, ...] = ()
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form of the report."""
+        """Return the report as a JSON object."""
         values = dataclasses.asdict(self)
         return {name: list(value) if isinstance(value, tuple) else value for name, value in values.items()}
 
 
 class BundleStore:
-    """Keeps fetched blocks in a folder of the verifier's own, one file a height, written whole or not at all.
+    """An on-disk cache of fetched blocks for a verifier, with one atomically written file per height.
 
-    Nothing that is stored is trusted: it is verified like what is fetched, and forgotten when it is wrong. Raises
-    InvalidField when the folder cannot be used.
+    The cache is not trusted: a cached block is verified like a fetched one, and deleted if it is invalid. Raises
+    InvalidField if the directory cannot be used.
     """
 
     def __init__(self, folder: Path):
@@ -92,7 +92,7 @@ class BundleStore:
             folder.mkdir(parents=True, exist_ok=True)
 
     def get(self, height: int) -> BlockBundle | None:
-        """Returns the stored block of a height; damaged files count as absent and are fetched again."""
+        """Return the cached block at a height, or None. A damaged file is deleted and counts as missing."""
         with _typed(self._folder):
             try:
                 data = self._path(height).read_bytes()
@@ -105,13 +105,13 @@ class BundleStore:
             return None
 
     def put(self, bundle: BlockBundle) -> None:
-        """Stores a block."""
-        # Not synced: a block that a power cut has damaged is fetched again.
+        """Write a block to the cache."""
+        # No fsync is needed: a block that a power failure has damaged is fetched again.
         with _typed(self._folder), written_whole(self._path(bundle.block.height), durable=False) as file:
             file.write(encode(bundle))
 
     def forget(self, height: int) -> None:
-        """Removes the block of a height, if there is one."""
+        """Delete the cached block at a height, if there is one."""
         with _typed(self._folder):
             self._path(height).unlink(missing_ok=True)
 
@@ -120,15 +120,17 @@ class BundleStore:
 
 
 Observer = Callable[[BlockBundle, Execution], Awaitable[None]]
-"""Is handed each block that has been replayed, in order, with its execution."""
+"""A callback that receives each replayed block and its execution result, in order."""
 
 
 class Verifier:
-    """Verifies one world; ``verify`` may be called again to go on from where it stopped.
+    """Verifies the chain of one world incrementally. Each call of ``verify`` continues after the last verified block.
 
-    With ``replay`` every batch is executed again and every root compared; without it hashes, links, signatures and
-    certificates are checked, and the roots are the word of the quorum that signed them. ``sandbox`` runs the
-    modules of the world; where it has some, a replay raises SandboxFault without one.
+    With ``replay``, every batch is executed again and every root is compared. Without it, only hashes, links,
+    signatures and certificates are checked, so the roots rest on the signatures of the quorum. ``sandbox`` runs the
+    world's modules; a replay of a world with modules raises SandboxFault without one. ``store`` caches fetched blocks.
+
+    The constructor raises VerificationFailed if the genesis is invalid, or if its hash is not ``trusted_genesis``.
     """
 
     def __init__(
@@ -162,7 +164,7 @@ class Verifier:
         self._signers: tuple[str, ...] = ()
 
     def observe(self, observer: Observer) -> None:
-        """Hands each block that is replayed from now on, with its execution, to the observer."""
+        """Set the callback that receives each block that is replayed from now on."""
         self._observer = observer
 
     def resume(self, chain: ChainLinks, *, actions: int, certificate: CommitCertificate) -> None:
@@ -182,11 +184,13 @@ class Verifier:
         up_to: int | None = None,
         progress: Callable[[int, int], None] = lambda _done, _goal: None,
     ) -> VerificationReport:
-        """Verifies up to a height (default: the newest) and returns what was proved.
+        """Verify the source's blocks up to height ``up_to`` (default: the latest), and return a report.
 
-        ``start`` is the first height that must be checked: what is before it may be left out where a snapshot, itself
-        checked, allows that. Raises VerificationFailed that names the first bad height and the check that failed.
-        ``progress`` gets (height reached, height wanted).
+        ``start`` is the first height that must be checked. Earlier blocks may be skipped by starting from a verified
+        snapshot. ``progress`` is called with the current height and the target height.
+
+        Raises VerificationFailed with the first bad height and the failed check, and NotAvailable if the source has not
+        reached ``up_to``.
         """
         tip = await source.tip()
         announced = tip.height if tip is not None else 0
@@ -211,7 +215,7 @@ class Verifier:
         return self.report()
 
     def check_tip(self, tip: Tip) -> None:
-        """Raises VerificationFailed unless what a source claims of the newest height is what was verified."""
+        """Raise VerificationFailed unless the block hash and state root in ``tip`` match the last verified block."""
         for what, stated, found in (
             ("block", tip.block_hash, self.chain.block_hash),
             ("state root", tip.state_root, self.chain.state_root),
@@ -225,7 +229,10 @@ class Verifier:
         return "replayed" if self.replay else "verified"
 
     async def _take_stored(self, source: WorldSource) -> bool:
-        """Goes on with the next stored block; one that is wrong was damaged or is another world's, and is forgotten."""
+        """Verify the next block from the cache, and return whether there was a valid one.
+
+        An invalid block is damaged or belongs to another world, and is deleted from the cache.
+        """
         height = self.chain.height + 1
         bundle = self._store.get(height) if self._store is not None else None
         if bundle is None:
@@ -240,7 +247,7 @@ class Verifier:
         return True
 
     def report(self) -> VerificationReport:
-        """Returns what has been proved so far."""
+        """Return a report on the blocks that have been verified so far."""
         directory = self.chain.directory_at(max(self.chain.height, 1))
         return VerificationReport(
             world_id=self.genesis.world_id,
@@ -260,6 +267,7 @@ class Verifier:
         )
 
     async def _fetch(self, source: WorldSource, goal: int, progress: Callable[[int, int], None]) -> int:
+        """Fetch, verify and cache the next page of blocks up to the target height, and return their number."""
         count = 0
         for bundle in await source.blocks(self.chain.height + 1):
             if self.chain.height >= goal:
@@ -273,6 +281,7 @@ class Verifier:
         return count
 
     async def _take(self, bundle: BlockBundle, source: WorldSource) -> None:
+        """Verify the next block and advance the chain. Raise VerificationFailed if the block is invalid."""
         chain, execution = self.chain, None
         try:
             if self.replay and isinstance(chain, ChainState):
@@ -281,7 +290,7 @@ class Verifier:
             else:
                 self.chain = check_links(chain, bundle)
         except SandboxFault:
-            # This machine cannot run the world's modules, which proves nothing against the node.
+            # This machine cannot run the world's modules. That is no evidence that the block is invalid.
             raise
         except AgentWorldError as error:
             difference = None
@@ -301,10 +310,10 @@ class Verifier:
 
 
 async def find_difference(chain: ChainState, bundle: BlockBundle, source: WorldSource) -> Difference | None:
-    """Returns the first action of a block whose claimed result is not that of its execution.
+    """Execute a block again, and return the first action whose result differs from the block's claim.
 
-    None when the source does not serve the block's journal and receipts as the block names them, or when they are right
-    and only the block is not.
+    Returns None if the source does not serve the journal and receipts that the block references, or if they are correct
+    and only the block's header is wrong.
     """
     block = bundle.block
     execution = execute(chain, bundle.batch, HeaderInput.of(block), action_root=block.action_root)
@@ -316,11 +325,14 @@ async def find_difference(chain: ChainState, bundle: BlockBundle, source: WorldS
 
 
 Results = tuple[WorldBlock, Callable[[str], Awaitable[bytes]]]
-"""A block, and what gives the blobs that it names."""
+"""A block, and a function that fetches the blobs that it references."""
 
 
 async def compare_results(batch: ActionBatch, one: Results, other: Results) -> Difference | None:
-    """Returns the first action of a batch with another result in two blocks; None where a blob is not served."""
+    """Return the first action of a batch whose events or receipt differ between two blocks.
+
+    Returns None if nothing differs, or if a required blob is unavailable.
+    """
     event = receipt = None
     receipts: list[tuple[Receipt, ...]] = [(), ()]
     index = differing_segment(one[0].segments, other[0].segments)
@@ -333,7 +345,7 @@ async def compare_results(batch: ActionBatch, one: Results, other: Results) -> D
             receipts = [decode(ReceiptList, data, limit=BUNDLE_LIMIT).receipts for data in lists]
             receipt = compare_receipts(*receipts)
     except AgentWorldError:
-        # The maker of a wrong block need not say what it believes; that the blocks differ is reported all the same.
+        # The producer of an invalid block may withhold its blobs. The caller still reports that the blocks differ.
         return None
     return earlier_difference(event, receipt, receipts[1])
 
@@ -341,13 +353,14 @@ async def compare_results(batch: ActionBatch, one: Results, other: Results) -> D
 async def _segment(
     segments: Sequence[JournalSegmentRef], fetch: Callable[[str], Awaitable[bytes]]
 ) -> tuple[WorldEvent, ...]:
+    """Fetch journal segments and return their events."""
     blobs = {segment.content_hash: await fetch(segment.content_hash) for segment in segments}
     return read_events(segments, blobs.__getitem__)
 
 
 @contextmanager
 def _typed(folder: Path) -> Iterator[None]:
-    """Turns what the disk refuses into an error that names the folder."""
+    """Translate an OSError into an InvalidField error that names the cache directory."""
     try:
         yield
     except OSError as error:
