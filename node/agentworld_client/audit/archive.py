@@ -40,7 +40,7 @@ DOCUMENT_LIMIT = 4 * 1024 * 1024
 BLOCK_LIMIT = 16 * 1024 * 1024
 RECEIPTS_LIMIT = 64 * 1024 * 1024
 # One call of `blocks` returns no further blocks once their journals and receipts exceed this size.
-BATCH_BYTES = 16 * 1024 * 1024
+MAX_PAGE_BLOB_BYTES = 16 * 1024 * 1024
 
 
 class ArchiveSource:
@@ -56,12 +56,12 @@ class ArchiveSource:
         except OSError as error:
             raise InvalidField(f"cannot be read: {error.strerror}", field="archive", value=path) from error
         self._offsets = array.array("Q")
-        self._near: dict[str, bytes] = {}
+        self._recent_blobs: dict[str, bytes] = {}
         self._snapshot: dict[str, bytes] | None = None
         self._snapshot_offset = 0
         try:
             check_exported(self._file, path)
-            self._read_frame()
+            self._read_index()
         except BaseException:
             self._file.close()
             raise
@@ -100,7 +100,7 @@ class ArchiveSource:
             for height in range(1, self.header.height + 1):
                 bundle, blobs = self._read_block(height)
                 if block_hash_of(bundle.block) == text:
-                    self._near = blobs
+                    self._recent_blobs = blobs
                     return bundle
         raise NotFound("the archive has no such block", field="block", value=block)
 
@@ -126,15 +126,15 @@ class ArchiveSource:
         Blobs of the snapshot and of the most recently read blocks are cached. Any other blob takes a linear scan.
         """
         check_hash(content_hash, field="hash")
-        found = self._near.get(content_hash) or self._snapshot_blobs().get(content_hash)
-        for height in () if found is not None else range(1, self.header.height + 1):
+        data = self._recent_blobs.get(content_hash) or self._snapshot_blobs().get(content_hash)
+        for height in () if data is not None else range(1, self.header.height + 1):
             _, blobs = self._read_block(height)
             if content_hash in blobs:
-                self._near, found = blobs, blobs[content_hash]
+                self._recent_blobs, data = blobs, blobs[content_hash]
                 break
-        if found is None:
+        if data is None:
             raise NotFound("the archive has no such blob", field="hash", value=content_hash)
-        return found
+        return data
 
     def check_rest(self, chain: ChainLinks) -> None:
         """Raise ArchiveDamaged unless the archive's header, directories and snapshot match a verified chain.
@@ -161,7 +161,7 @@ class ArchiveSource:
         if restored.state_root != bundle.block.state_root:
             raise ArchiveDamaged("is another state than the block's", entry="snapshot", height=height)
 
-    def _read_frame(self) -> None:
+    def _read_index(self) -> None:
         """Read the header, genesis and directories, and record the file offsets of the blocks and the snapshot."""
         entries = ArchiveEntries(self._file)
         check_format(entries.take(HEADER_NAME, limit=DOCUMENT_LIMIT))
@@ -170,16 +170,16 @@ class ArchiveSource:
         if self.header.format != FORMAT:
             raise ArchiveDamaged(f"has format {self.header.format}, {FORMAT} is known", entry=HEADER_NAME)
         self._genesis = entries.message(Genesis, GENESIS_NAME, limit=GENESIS_LIMIT)
-        found = genesis_hash(self._genesis)
-        if (found, self._genesis.world_id) != (self.header.genesis_hash, self.header.world_id):
+        actual_hash = genesis_hash(self._genesis)
+        if (actual_hash, self._genesis.world_id) != (self.header.genesis_hash, self.header.world_id):
             raise ArchiveDamaged("is not the one that the header names", entry=GENESIS_NAME, cause_code="hash_mismatch")
         prove_genesis(self._genesis)
-        self._find_blocks(entries)
+        self._index_blocks(entries)
         self._directories = list(self._read_directories(entries))
-        expected = self.header.height - self.header.height % self._genesis.parameters.snapshot_interval
-        if self.header.snapshot_height != expected:
-            raise ArchiveDamaged(f"names no snapshot of height {expected}", entry=HEADER_NAME)
-        if expected:
+        snapshot_height = self.header.height - self.header.height % self._genesis.parameters.snapshot_interval
+        if self.header.snapshot_height != snapshot_height:
+            raise ArchiveDamaged(f"names no snapshot of height {snapshot_height}", entry=HEADER_NAME)
+        if snapshot_height:
             self._snapshot_offset = entries.offset
             while (name := entries.skip()) is not None:
                 if not name.startswith("snapshot/"):
@@ -187,42 +187,42 @@ class ArchiveSource:
         elif entries.peek() is not None:
             raise ArchiveDamaged("is left over", entry=(entries.peek() or ("",))[0])
 
-    def _find_blocks(self, entries: ArchiveEntries) -> None:
+    def _index_blocks(self, entries: ArchiveEntries) -> None:
         """Skip over the block entries, check their order and number, and record the offset of each block."""
         while True:
             offset = entries.offset
-            found = entries.peek()
-            if found is None or not found[0].startswith("blocks/"):
+            entry = entries.peek()
+            if entry is None or not entry[0].startswith("blocks/"):
                 break
-            if found[0] == block_name(len(self._offsets) + 1):
+            if entry[0] == block_name(len(self._offsets) + 1):
                 self._offsets.append(offset)
-            elif not self._offsets or not found[0].startswith(block_name(len(self._offsets), "")[: -len(".cbor")]):
-                raise ArchiveDamaged("is out of order", entry=found[0], height=len(self._offsets))
+            elif not self._offsets or not entry[0].startswith(block_name(len(self._offsets), "")[: -len(".cbor")]):
+                raise ArchiveDamaged("is out of order", entry=entry[0], height=len(self._offsets))
             entries.skip()
         if len(self._offsets) != self.header.height:
-            says = f"{len(self._offsets)} blocks are there, the header says {self.header.height}"
-            raise ArchiveDamaged(says, entry="blocks", height=len(self._offsets) + 1)
+            message = f"{len(self._offsets)} blocks are there, the header says {self.header.height}"
+            raise ArchiveDamaged(message, entry="blocks", height=len(self._offsets) + 1)
         self._blocks_end = entries.offset
 
     def _read_directories(self, entries: ArchiveEntries) -> Iterator[Directory]:
         epoch = 1
-        while (found := entries.peek()) is not None and found[0].startswith("directories/"):
+        while (entry := entries.peek()) is not None and entry[0].startswith("directories/"):
             yield entries.message(Directory, directory_name(epoch), limit=DOCUMENT_LIMIT)
             epoch += 1
 
     def _read_blocks(self, start: int, limit: int) -> tuple[BlockBundle, ...]:
-        found: list[BlockBundle] = []
-        near: dict[str, bytes] = {}
+        bundles: list[BlockBundle] = []
+        recent_blobs: dict[str, bytes] = {}
         size = 0
         for height in range(max(start, 1), min(start + limit, self.header.height + 1)):
             bundle, blobs = self._read_block(height)
-            found.append(bundle)
-            near.update(blobs)
+            bundles.append(bundle)
+            recent_blobs.update(blobs)
             size += sum(map(len, blobs.values()))
-            if size > BATCH_BYTES:
+            if size > MAX_PAGE_BLOB_BYTES:
                 break
-        self._near = near
-        return tuple(found)
+        self._recent_blobs = recent_blobs
+        return tuple(bundles)
 
     def _read_block(self, height: int) -> tuple[BlockBundle, dict[str, bytes]]:
         """Read a block, and return it with its verified journal and receipt blobs by content hash."""
@@ -231,38 +231,38 @@ class ArchiveSource:
         bundle = entries.message(BlockBundle, block_name(height), limit=BLOCK_LIMIT, height=height)
         block = bundle.block
         if (block.world_id, block.height) != (self.header.world_id, height):
-            says = f"is block {block.height} of the world {block.world_id}"
-            raise ArchiveDamaged(says, entry=block_name(height), height=height)
+            message = f"is block {block.height} of the world {block.world_id}"
+            raise ArchiveDamaged(message, entry=block_name(height), height=height)
         blobs: dict[str, bytes] = {}
 
-        def take(name: str, expected: str, limit: int) -> None:
+        def read_blob(name: str, expected: str, limit: int) -> None:
             data = entries.take(name, limit=limit, height=height)
             if content_id(data) != expected:
-                says = f"is not what the block names: {expected}"
-                raise ArchiveDamaged(says, entry=name, height=height, cause_code=HashMismatch.code)
+                message = f"is not what the block names: {expected}"
+                raise ArchiveDamaged(message, entry=name, height=height, cause_code=HashMismatch.code)
             blobs[expected] = data
 
-        take(block_name(height, "journal"), block.journal_ref, DOCUMENT_LIMIT)
+        read_blob(block_name(height, "journal"), block.journal_ref, DOCUMENT_LIMIT)
         for number, segment in enumerate(block.segments):
-            take(segment_name(height, number), segment.content_hash, SEGMENT_LIMIT)
-        take(block_name(height, "receipts"), block.receipts_root, RECEIPTS_LIMIT)
+            read_blob(segment_name(height, number), segment.content_hash, SEGMENT_LIMIT)
+        read_blob(block_name(height, "receipts"), block.receipts_root, RECEIPTS_LIMIT)
         end = self._offsets[height] if height < len(self._offsets) else self._blocks_end
         if entries.offset != end:
             raise ArchiveDamaged("more entries than the block names", entry=block_name(height), height=height)
         try:
-            wrong = event_root_of(read_events(block.segments, blobs.__getitem__)) != block.event_root
+            root_differs = event_root_of(read_events(block.segments, blobs.__getitem__)) != block.event_root
         except AgentWorldError as error:
             entry = segment_name(height, 0)
             raise ArchiveDamaged(str(error), entry=entry, height=height, cause_code=error.code) from error
-        if wrong:
+        if root_differs:
             raise ArchiveDamaged("the events are not those of the block", entry=block_name(height), height=height)
         return bundle, blobs
 
     def _snapshot_blob(self, content_hash: str) -> bytes:
-        found = self._snapshot_blobs().get(content_hash)
-        if found is None:
+        data = self._snapshot_blobs().get(content_hash)
+        if data is None:
             raise NotFound("is not the snapshot of the block", field="snapshot", value=content_hash)
-        return found
+        return data
 
     def _snapshot_blobs(self) -> dict[str, bytes]:
         """Return the snapshot's manifest and chunks by content hash. They are as large as the state, and are cached."""
@@ -284,8 +284,8 @@ class ArchiveSource:
         for number, chunk in enumerate(manifest.chunks):
             content = entries.take(chunk_name(number), limit=CHUNK_LIMIT, height=height)
             if content_id(content) != chunk.content_hash:
-                says = f"is not what the manifest names: {chunk.content_hash}"
-                raise ArchiveDamaged(says, entry=chunk_name(number), height=height, cause_code=HashMismatch.code)
+                message = f"is not what the manifest names: {chunk.content_hash}"
+                raise ArchiveDamaged(message, entry=chunk_name(number), height=height, cause_code=HashMismatch.code)
             blobs[chunk.content_hash] = content
         if entries.peek() is not None:
             raise ArchiveDamaged("is left over", entry=(entries.peek() or ("",))[0], height=height)

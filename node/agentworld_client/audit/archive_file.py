@@ -26,7 +26,7 @@ from agentworld_core.ledger.audit_files import (
 )
 
 _T = TypeVar("_T")
-_PIECE = 1024 * 1024
+_READ_CHUNK_BYTES = 1024 * 1024
 
 
 class ArchiveDamaged(VerificationFailed):
@@ -38,7 +38,13 @@ class ArchiveDamaged(VerificationFailed):
         super().__init__(f"{entry}: {message}", height=height, cause_code=cause_code, place=entry)
 
 
-_COMPRESSED = {b"\x1f\x8b": "gzip", b"BZh": "bzip2", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd", b"PK\3\4": "zip"}
+_COMPRESSION_MAGIC = {
+    b"\x1f\x8b": "gzip",
+    b"BZh": "bzip2",
+    b"\xfd7zXZ": "xz",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"PK\3\4": "zip",
+}
 """The magic numbers of compressed files, with the program that writes each format."""
 
 
@@ -47,19 +53,19 @@ def check_exported(file: BinaryIO, path: Path) -> None:
 
     These are usage errors. Unlike ArchiveDamaged, they do not imply that the world's data is invalid.
     """
-    first, remedy = file.read(BLOCK_BYTES), "give the file that `agentworld export` wrote"
-    program = next((name for begin, name in _COMPRESSED.items() if first.startswith(begin)), None)
+    header, remedy = file.read(BLOCK_BYTES), "give the file that `agentworld export` wrote"
+    program = next((name for magic, name in _COMPRESSION_MAGIC.items() if header.startswith(magic)), None)
     if program is not None:
-        says, remedy = f"is compressed with {program}", "unpack it first"
-    elif _is_foreign_tar(first):
-        says = "was packed again by another program"
-    elif not first:
-        says = "is empty"
-    elif not HEADER_NAME.encode().startswith(first[: len(HEADER_NAME)]):
-        says = "is no archive of a world"
+        message, remedy = f"is compressed with {program}", "unpack it first"
+    elif _is_foreign_tar(header):
+        message = "was packed again by another program"
+    elif not header:
+        message = "is empty"
+    elif not HEADER_NAME.encode().startswith(header[: len(HEADER_NAME)]):
+        message = "is no archive of a world"
     else:
         return
-    raise InvalidField(says, field="archive", value=path, remedy=remedy)
+    raise InvalidField(message, field="archive", value=path, remedy=remedy)
 
 
 def _is_foreign_tar(header: bytes) -> bool:
@@ -91,8 +97,8 @@ class ArchiveEntries:
                 raise ArchiveDamaged("is not followed by the end of the file", entry="the last entry")
             return None
         if self.offset and len(data) < BLOCK_BYTES:
-            says = "the file ends here, in the middle of the archive; copy or download it again"
-            raise ArchiveDamaged(says, entry=f"offset {self.offset}", cause_code=MalformedEncoding.code)
+            message = "the file ends here, in the middle of the archive; copy or download it again"
+            raise ArchiveDamaged(message, entry=f"offset {self.offset}", cause_code=MalformedEncoding.code)
         try:
             return parse_entry_header(data)
         except MalformedEncoding as error:
@@ -100,10 +106,10 @@ class ArchiveEntries:
 
     def skip(self) -> str | None:
         """Skip the next entry and return its name, or None at the end of the archive."""
-        found = self.peek()
-        if found is None:
+        entry = self.peek()
+        if entry is None:
             return None
-        name, size = found
+        name, size = entry
         self.offset += BLOCK_BYTES + size + padding(size)
         return name
 
@@ -113,17 +119,17 @@ class ArchiveEntries:
         Raises ArchiveDamaged, which reports ``height``, if the entry is not called ``name``, is larger than ``limit``
         bytes, or is truncated.
         """
-        found = self.peek()
-        if found is None or found[0] != name:
-            says = "is missing" if found is None else f"is missing, {found[0]!r} is in its place"
-            raise ArchiveDamaged(says, entry=name, height=height)
-        size = found[1]
+        entry = self.peek()
+        if entry is None or entry[0] != name:
+            message = "is missing" if entry is None else f"is missing, {entry[0]!r} is in its place"
+            raise ArchiveDamaged(message, entry=name, height=height)
+        size = entry[1]
         if size > limit:
-            says = f"has {size} bytes, at most {limit} are allowed"
-            raise ArchiveDamaged(says, entry=name, height=height, cause_code=TooLarge.code)
+            message = f"has {size} bytes, at most {limit} are allowed"
+            raise ArchiveDamaged(message, entry=name, height=height, cause_code=TooLarge.code)
         data = self._file.read(size)
-        rest = self._file.read(padding(size))
-        if len(data) != size or rest != bytes(padding(size)):
+        padding_bytes = self._file.read(padding(size))
+        if len(data) != size or padding_bytes != bytes(padding(size)):
             raise ArchiveDamaged("is cut off or badly padded", entry=name, height=height)
         self.offset += BLOCK_BYTES + size + padding(size)
         return data
@@ -181,6 +187,6 @@ def file_hash(path: Path) -> str:
     """Return the content hash of a file, without reading it into memory at once."""
     hasher = ContentHasher()
     with path.open("rb") as file:
-        while piece := file.read(_PIECE):
-            hasher.update(piece)
+        while chunk := file.read(_READ_CHUNK_BYTES):
+            hasher.update(chunk)
     return hasher.content_id()

@@ -24,9 +24,9 @@ def prove_genesis(genesis: Genesis) -> None:
     try:
         check_genesis(genesis)
     except AgentWorldError as error:
-        says = f"the genesis is wrong: {error}"
+        message = f"the genesis is wrong: {error}"
         place = "genesis" if error.field is None else f"genesis.{error.field}"
-        raise VerificationFailed(says, height=0, cause_code=error.code, place=place) from error
+        raise VerificationFailed(message, height=0, cause_code=error.code, place=place) from error
 
 
 async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> ChainState:
@@ -36,11 +36,11 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
     snapshot is invalid. Errors from reading the snapshot's block pass through.
     """
     prove_genesis(genesis)
-    place = height - height % genesis.parameters.snapshot_interval
-    found = await source.blocks(place, limit=1) if place > 0 else ()
-    if not found:
+    snapshot_height = height - height % genesis.parameters.snapshot_interval
+    bundles = await source.blocks(snapshot_height, limit=1) if snapshot_height > 0 else ()
+    if not bundles:
         return chain_from_genesis(genesis)
-    bundle = found[0]
+    bundle = bundles[0]
     try:
         blobs = await fetch_snapshot(source, bundle)
         directories = await fetch_directories(source, bundle.block.directory_epoch + 1)
@@ -48,8 +48,8 @@ async def chain_before(source: WorldSource, genesis: Genesis, height: int) -> Ch
     except AgentWorldError as error:
         if is_missing(error):
             return chain_from_genesis(genesis)
-        says = f"the snapshot is wrong: {error}"
-        raise VerificationFailed(says, height=place, cause_code=error.code, place=error.field) from error
+        message = f"the snapshot is wrong: {error}"
+        raise VerificationFailed(message, height=snapshot_height, cause_code=error.code, place=error.field) from error
 
 
 async def fetch_snapshot(source: WorldSource, bundle: BlockBundle) -> dict[str, bytes]:
@@ -66,12 +66,12 @@ async def fetch_snapshot(source: WorldSource, bundle: BlockBundle) -> dict[str, 
 
 async def fetch_directories(source: WorldSource, last: int) -> list[Directory]:
     """Fetch the membership directories from epoch 1 to epoch ``last``, stopping at the first missing one."""
-    found: list[Directory] = []
+    directories: list[Directory] = []
     for epoch in range(1, last + 1):
         try:
-            found.append(await source.directory(epoch))
+            directories.append(await source.directory(epoch))
         except AgentWorldError as error:
             if is_missing(error):
                 break
             raise
-    return found
+    return directories

@@ -109,40 +109,40 @@ async def compare(
     """
     genesis = await one.genesis()
     if genesis_hash(genesis) != genesis_hash(await other.genesis()):
-        says = "the sources begin with another genesis document, so they are of two worlds"
-        raise VerificationFailed(says, height=0, cause_code=HashMismatch.code, place="genesis")
-    top = await _common_height(one, other, up_to)
-    probing = _Probing(one, other)
-    if top == 0 or await probing.same(top):
-        return Comparison(agreed=top, compared=top, probes=probing.count)
+        message = "the sources begin with another genesis document, so they are of two worlds"
+        raise VerificationFailed(message, height=0, cause_code=HashMismatch.code, place="genesis")
+    last_height = await _common_height(one, other, up_to)
+    prober = _Prober(one, other)
+    if last_height == 0 or await prober.same(last_height):
+        return Comparison(agreed=last_height, compared=last_height, probes=prober.count)
     # Bisection, in log2(top) probes. Each block has the hash of its parent, so two chains with the same block at a
     # height agree on all earlier ones. State roots would not do: two states that differ may become equal again.
-    agreed, height = 0, top
+    agreed, height = 0, last_height
     while height - agreed > 1:
         middle = (agreed + height) // 2
-        agreed, height = (middle, height) if await probing.same(middle) else (agreed, middle)
-        progress(top - (height - agreed), top)
-    parent = genesis_hash(genesis) if agreed == 0 else probing.agreed_hash
-    pair = probing.blocks(height)
+        agreed, height = (middle, height) if await prober.same(middle) else (agreed, middle)
+        progress(last_height - (height - agreed), last_height)
+    parent = genesis_hash(genesis) if agreed == 0 else prober.agreed_hash
+    pair = prober.blocks(height)
     for bundle in pair:
         if bundle.block.prev_block_hash != parent:
-            says = f"the source's block does not follow {parent}, which it serves as the one before"
-            raise _inconsistent(says, height, "block.prev_block_hash")
+            message = f"the source's block does not follow {parent}, which it serves as the one before"
+            raise _inconsistent(message, height, "block.prev_block_hash")
     divergence = await _describe(pair, one, other)
     if replay:
         chain = await _shared_chain(one, other, height - 1)
         chain = dataclasses.replace(chain, sandbox=sandbox)
         verdicts = (await _verdict(chain, pair[0], one), await _verdict(chain, pair[1], other))
         divergence = dataclasses.replace(divergence, verdicts=verdicts)
-    return Comparison(agreed=agreed, compared=top, probes=probing.count, divergence=divergence)
+    return Comparison(agreed=agreed, compared=last_height, probes=prober.count, divergence=divergence)
 
 
-class _Probing:
+class _Prober:
     """Compares two sources at single heights, and remembers the last matching hash and the last differing blocks."""
 
     def __init__(self, one: WorldSource, other: WorldSource):
         self._sources = (one, other)
-        self._parted: dict[int, tuple[BlockBundle, BlockBundle]] = {}
+        self._differing: dict[int, tuple[BlockBundle, BlockBundle]] = {}
         self.agreed_hash = ""
         self.count = 0
 
@@ -152,33 +152,33 @@ class _Probing:
         pair = (await _block(self._sources[0], height), await _block(self._sources[1], height))
         first, second = (block_hash_of(bundle.block) for bundle in pair)
         if first != second:
-            self._parted = {height: pair}
+            self._differing = {height: pair}
             return False
         self.agreed_hash = first
         return True
 
     def blocks(self, height: int) -> tuple[BlockBundle, BlockBundle]:
         """Return the two blocks at ``height``, which must be the last height that was found to differ."""
-        return self._parted[height]
+        return self._differing[height]
 
 
 async def _common_height(one: WorldSource, other: WorldSource, up_to: int | None) -> int:
     tips = [await source.tip() for source in (one, other)]
     common = min(0 if tip is None else tip.height for tip in tips)
     if up_to is not None and up_to > common:
-        says = f"the sources have blocks up to {common} in common"
-        raise NotAvailable(says, field="height", value=up_to, remedy="try again later")
+        message = f"the sources have blocks up to {common} in common"
+        raise NotAvailable(message, field="height", value=up_to, remedy="try again later")
     return common if up_to is None else up_to
 
 
 async def _block(source: WorldSource, height: int) -> BlockBundle:
     """Fetch the block at a height. Raise VerificationFailed if the source serves none or a different one."""
-    found = await source.blocks(height, limit=1)
-    if not found:
+    bundles = await source.blocks(height, limit=1)
+    if not bundles:
         raise _inconsistent("the source announces a later height, but does not serve this block", height, "blocks")
-    if found[0].block.height != height:
-        raise _inconsistent(f"the source serves block {found[0].block.height} instead", height, "block.height")
-    return found[0]
+    if bundles[0].block.height != height:
+        raise _inconsistent(f"the source serves block {bundles[0].block.height} instead", height, "block.height")
+    return bundles[0]
 
 
 def _inconsistent(message: str, height: int, place: str) -> VerificationFailed:
@@ -193,7 +193,7 @@ async def _describe(pair: tuple[BlockBundle, BlockBundle], one: WorldSource, oth
         for field in dataclasses.fields(WorldBlock)
         if getattr(first, field.name) != getattr(second, field.name)
     )
-    found = Divergence(
+    divergence = Divergence(
         height=first.height,
         parent_hash=first.prev_block_hash,
         block_hashes=(block_hash_of(first), block_hash_of(second)),
@@ -203,9 +203,9 @@ async def _describe(pair: tuple[BlockBundle, BlockBundle], one: WorldSource, oth
     ids = [[action.action_id for action in bundle.batch.actions] for bundle in pair]
     for position, actions in enumerate(zip_longest(*ids, fillvalue="")):
         if len(set(actions)) > 1:
-            return dataclasses.replace(found, position=position, actions=actions)
+            return dataclasses.replace(divergence, position=position, actions=actions)
     difference = await compare_results(pair[0].batch, _results(one, pair[0]), _results(other, pair[1]))
-    return dataclasses.replace(found, difference=difference and dataclasses.replace(difference, sides=SIDES))
+    return dataclasses.replace(divergence, difference=difference and dataclasses.replace(difference, sides=SIDES))
 
 
 def _results(source: WorldSource, bundle: BlockBundle) -> Results:

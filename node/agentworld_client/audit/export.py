@@ -77,23 +77,23 @@ async def export(
         writer = ArchiveWriter(file)
         exporter = _Exporter(writer)
         verifier = Verifier(genesis, replay=True, trusted_genesis=trusted_genesis, sandbox=sandbox)
-        verifier.observe(exporter.take)
-        tip = await _tip(source, height)
-        at = 0 if tip is None else tip.height
+        verifier.observe(exporter.write_block)
+        tip = await _claimed_tip(source, height)
+        last_height = 0 if tip is None else tip.height
         header = ArchiveHeader(
             format=FORMAT,
             world_id=genesis.world_id,
             genesis_hash=verifier.genesis_hash,
-            height=at,
+            height=last_height,
             block_hash=verifier.chain.block_hash if tip is None else tip.block_hash,
             state_root=verifier.chain.state_root if tip is None else tip.state_root,
-            snapshot_height=at - at % genesis.parameters.snapshot_interval,
+            snapshot_height=last_height - last_height % genesis.parameters.snapshot_interval,
         )
         exporter.snapshot_height = header.snapshot_height
         writer.add(HEADER_NAME, encode(header))
         writer.add(GENESIS_NAME, encode(genesis))
-        await verifier.verify(source, up_to=at, progress=progress)
-        verifier.check_tip(Tip(at, header.block_hash, header.state_root))
+        await verifier.verify(source, up_to=last_height, progress=progress)
+        verifier.check_tip(Tip(last_height, header.block_hash, header.state_root))
         for entry in verifier.chain.directories:
             writer.add(directory_name(entry.directory.epoch), encode(entry.directory))
         exporter.write_snapshot(genesis.world_id)
@@ -109,18 +109,18 @@ async def export(
     )
 
 
-async def _tip(source: WorldSource, height: int | None) -> Tip | None:
+async def _claimed_tip(source: WorldSource, height: int | None) -> Tip | None:
     """Return the block hash and state root that the source claims for a height, or None for height 0.
 
     The claim is checked against the replay afterward.
     """
     tip = await source.tip()
-    newest = 0 if tip is None else tip.height
-    if height is None or height == newest:
+    latest_height = 0 if tip is None else tip.height
+    if height is None or height == latest_height:
         return tip
-    if height > newest:
-        says = f"the newest height is {newest}"
-        raise NotAvailable(says, field="height", value=height, remedy="try again later")
+    if height > latest_height:
+        message = f"the newest height is {latest_height}"
+        raise NotAvailable(message, field="height", value=height, remedy="try again later")
     if height == 0:
         return None
     block = (await source.block(height)).block
@@ -135,7 +135,7 @@ class _Exporter:
         self._tree = Tree.empty()
         self.snapshot_height = 0
 
-    async def take(self, bundle: BlockBundle, execution: Execution) -> None:
+    async def write_block(self, bundle: BlockBundle, execution: Execution) -> None:
         block = bundle.block
         height, blobs = block.height, execution.blobs
         self._writer.add(block_name(height), encode(bundle))
@@ -149,7 +149,7 @@ class _Exporter:
     def write_snapshot(self, world_id: str) -> None:
         if self.snapshot_height == 0:
             return
-        cut = build_snapshot(self._tree, world_id=world_id, height=self.snapshot_height, since=Tree.empty())
-        self._writer.add(MANIFEST_NAME, cut.blobs[cut.snapshot_ref])
-        for number, chunk in enumerate(cut.manifest.chunks):
-            self._writer.add(chunk_name(number), cut.blobs[chunk.content_hash])
+        snapshot = build_snapshot(self._tree, world_id=world_id, height=self.snapshot_height, since=Tree.empty())
+        self._writer.add(MANIFEST_NAME, snapshot.blobs[snapshot.snapshot_ref])
+        for number, chunk in enumerate(snapshot.manifest.chunks):
+            self._writer.add(chunk_name(number), snapshot.blobs[chunk.content_hash])

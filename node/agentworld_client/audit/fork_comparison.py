@@ -35,17 +35,17 @@ RECEIPTS_LIMIT = 64 * 1024 * 1024
 
 
 @dataclass(frozen=True, kw_only=True)
-class Deed:
+class ExecutedAction:
     """An action of a world together with its receipt."""
 
     action: ActionEnvelope
     receipt: Receipt
 
-    def is_like(self, other: Deed) -> bool:
+    def is_like(self, other: ExecutedAction) -> bool:
         """Return whether two actions have the same agent, kind, payload and outcome."""
-        return self._told() == other._told()
+        return self._comparison_key() == other._comparison_key()
 
-    def _told(self) -> tuple[object, ...]:
+    def _comparison_key(self) -> tuple[object, ...]:
         action, receipt = self.action, self.receipt
         outcome = (receipt.ok, receipt.code, receipt.message, receipt.results)
         return action.actor_id, action.action_kind, action.payload_cbor, outcome
@@ -61,7 +61,7 @@ class Deed:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Futures:
+class ForkComparison:
     """The result of comparing two worlds since their common fork point, ``origin``.
 
     ``alike`` is the number of leading actions that match, and ``parted`` is the first pair that does not, if any.
@@ -76,7 +76,7 @@ class Futures:
     worlds: tuple[str, str]
     modules: tuple[tuple[str, ...], ...]
     alike: int
-    parted: tuple[Deed, Deed] | None
+    parted: tuple[ExecutedAction, ExecutedAction] | None
     other_keys: bool = False
     parameters: dict[str, dict[str, list[Any]]] = dataclasses.field(default_factory=dict)
     only_parameters: bool = False
@@ -96,47 +96,52 @@ class Futures:
         }
 
 
-async def compare_futures(
+async def compare_forks(
     one: WorldSource, other: WorldSource, *, progress: Callable[[int, int], None] = lambda _done, _goal: None
-) -> Futures | None:
+) -> ForkComparison | None:
     """Compare the actions of two worlds since their fork point.
 
     Returns None unless one world is a fork of the other, or both were forked from the same world at the same height.
     Raises VerificationFailed if the parent's state at the fork point is not the one that the fork claims.
     """
-    documents = await one.genesis(), await other.genesis()
-    firsts = embedded_state(documents[0]), embedded_state(documents[1])
-    hashes = genesis_hash(documents[0]), genesis_hash(documents[1])
-    match firsts:
+    geneses = await one.genesis(), await other.genesis()
+    origins = embedded_state(geneses[0]), embedded_state(geneses[1])
+    hashes = genesis_hash(geneses[0]), genesis_hash(geneses[1])
+    match origins:
         case (FirstState() as origin, _) if origin.genesis_hash == hashes[1]:
-            root, starts = await _checked(origin, other, documents[1]), (1, origin.height + 1)
+            root, starts = await _verify_fork_point(origin, other, geneses[1]), (1, origin.height + 1)
         case (_, FirstState() as origin) if origin.genesis_hash == hashes[0]:
-            root, starts = await _checked(origin, one, documents[0]), (origin.height + 1, 1)
-        case (FirstState() as origin, FirstState() as second) if _place(origin) == _place(second):
+            root, starts = await _verify_fork_point(origin, one, geneses[0]), (origin.height + 1, 1)
+        case (FirstState() as origin, FirstState() as second) if _fork_point(origin) == _fork_point(second):
             root, starts = second.state_root, (1, 1)
             if root != origin.state_root:
                 _check_keys(origin, import_fork_state(second), root)
         case _:
             return None
     alike, parted = 0, None
-    deeds = _deeds(other, starts[1])
-    async for deed in _deeds(one, starts[0]):
-        counterpart = await anext(deeds, None)
+    other_actions = _executed_actions(other, starts[1])
+    async for action in _executed_actions(one, starts[0]):
+        counterpart = await anext(other_actions, None)
         if counterpart is None:
             break
-        if not deed.is_like(counterpart):
-            parted = deed, counterpart
+        if not action.is_like(counterpart):
+            parted = action, counterpart
             break
         alike += 1
         progress(alike, alike)
-    new = [_new_modules(documents[at]) if starts[at] == 1 and firsts[at] else {} for at in (0, 1)]
-    before = description_of(import_fork_state(origin))["modules"] if any(new) else {}
-    parameters, only_parameters = _differing(before | new[0], before | new[1])
-    return Futures(
+    new_modules = [_new_modules(geneses[side]) if starts[side] == 1 and origins[side] else {} for side in (0, 1)]
+    inherited = description_of(import_fork_state(origin))["modules"] if any(new_modules) else {}
+    parameters, only_parameters = _compare_parameters(inherited | new_modules[0], inherited | new_modules[1])
+    return ForkComparison(
         origin=dataclasses.replace(origin, state_root=root),
         other_keys=root != origin.state_root,
-        worlds=(documents[0].world_id, documents[1].world_id),
-        modules=tuple([tuple([name_of({**it, "module_id": name}) for name, it in some.items()]) for some in new]),
+        worlds=(geneses[0].world_id, geneses[1].world_id),
+        modules=tuple(
+            [
+                tuple([module_label({**module, "module_id": name}) for name, module in modules.items()])
+                for modules in new_modules
+            ]
+        ),
         parameters=parameters,
         only_parameters=only_parameters,
         alike=alike,
@@ -144,43 +149,47 @@ async def compare_futures(
     )
 
 
-def name_of(manifest: Mapping[str, Value]) -> str:
+def module_label(manifest: Mapping[str, Value]) -> str:
     """Return a module's id and version, separated by a space."""
     return f"{manifest['module_id']!s} {manifest['version']!s}"
 
 
-def _place(first: FirstState) -> tuple[str, int]:
+def _fork_point(first: FirstState) -> tuple[str, int]:
     return first.genesis_hash, first.height
 
 
 def _new_modules(genesis: Genesis) -> dict[str, Any]:
     """Return the descriptions of the modules that a genesis includes, by module id."""
-    modules = [(parse_manifest(manifest_of(one, "modules")), one.code) for one in split_modules(genesis.modules)[0]]
+    modules = [
+        (parse_manifest(manifest_of(module, "modules")), module.code) for module in split_modules(genesis.modules)[0]
+    ]
     return dict(described_by(modules)["modules"])
 
 
-def _differing(one: dict[str, Any], other: dict[str, Any]) -> tuple[dict[str, dict[str, list[Any]]], bool]:
+def _compare_parameters(one: dict[str, Any], other: dict[str, Any]) -> tuple[dict[str, dict[str, list[Any]]], bool]:
     """Compare the parameters in two sets of module descriptions.
 
     Returns the differing values by module and name, and whether they are the only difference between the modules.
     """
-    found = {}
+    differences = {}
     for module in sorted(one.keys() & other.keys()):
         ours, theirs = one[module].get("parameters"), other[module].get("parameters")
         if isinstance(ours, dict) and isinstance(theirs, dict) and ours.keys() == theirs.keys() and ours != theirs:
-            found[module] = {name: [ours[name], theirs[name]] for name in ours if ours[name] != theirs[name]}
-    rest = {module: "other_lines" if module in found else "wasm_hash" for module in one}
-    is_same = one.keys() == other.keys() and all(one[at].get(name) == other[at].get(name) for at, name in rest.items())
-    return found, bool(found) and is_same
+            differences[module] = {name: [ours[name], theirs[name]] for name in ours if ours[name] != theirs[name]}
+    code_field = {module: "other_lines" if module in differences else "wasm_hash" for module in one}
+    is_same = one.keys() == other.keys() and all(
+        one[module_id].get(name) == other[module_id].get(name) for module_id, name in code_field.items()
+    )
+    return differences, bool(differences) and is_same
 
 
-async def _checked(origin: FirstState, source: WorldSource, genesis: Genesis) -> str:
+async def _verify_fork_point(origin: FirstState, source: WorldSource, genesis: Genesis) -> str:
     """Verify that the parent world had the fork's initial state, and return the parent's state root at that height."""
     height = origin.height
-    found = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
-    if found != origin.state_root:
-        _check_keys(origin, await state_at(source, genesis, height), found)
-    return found
+    root = (await source.block(height)).block.state_root if height else genesis_state(genesis).root
+    if root != origin.state_root:
+        _check_keys(origin, await state_at(source, genesis, height), root)
+    return root
 
 
 def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
@@ -189,11 +198,11 @@ def _check_keys(origin: FirstState, other: Tree, root: str) -> None:
     An in-process fork gives its agents different keys, which changes the state root.
     """
     if with_agent_keys(origin, agent_keys_of(other)).state_root != root:
-        says = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
-        raise VerificationFailed(says, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
+        message = f"the state root there is {root}, and the other world says that it goes on from {origin.state_root}"
+        raise VerificationFailed(message, height=origin.height, cause_code=HashMismatch.code, place="block.state_root")
 
 
-async def _deeds(source: WorldSource, start: int) -> AsyncIterator[Deed]:
+async def _executed_actions(source: WorldSource, start: int) -> AsyncIterator[ExecutedAction]:
     """Yield each action from height ``start`` on with its receipt, in execution order."""
     while bundles := await source.blocks(start):
         for bundle in bundles:
@@ -201,8 +210,8 @@ async def _deeds(source: WorldSource, start: int) -> AsyncIterator[Deed]:
                 data = await source.blob(bundle.block.receipts_root)
                 receipts = decode(ReceiptList, data, limit=RECEIPTS_LIMIT).receipts
                 if [item.action_id for item in receipts] != [item.action_id for item in bundle.batch.actions]:
-                    says = "the receipts are not those of the actions"
-                    raise VerificationFailed(says, height=bundle.block.height, place="block.receipts_root")
+                    message = "the receipts are not those of the actions"
+                    raise VerificationFailed(message, height=bundle.block.height, place="block.receipts_root")
                 for action, receipt in zip(bundle.batch.actions, receipts, strict=True):
-                    yield Deed(action=action, receipt=receipt)
+                    yield ExecutedAction(action=action, receipt=receipt)
         start += len(bundles)

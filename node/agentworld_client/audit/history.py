@@ -44,8 +44,8 @@ async def walk(source: WorldSource, chain: ChainState, up_to: int) -> AsyncItera
     while chain.height < up_to:
         bundles = await source.blocks(chain.height + 1, limit=min(64, up_to - chain.height))
         if not bundles:
-            says = f"the newest height is {chain.height}"
-            raise NotAvailable(says, field="height", value=up_to, remedy="try again later")
+            message = f"the newest height is {chain.height}"
+            raise NotAvailable(message, field="height", value=up_to, remedy="try again later")
         for bundle in bundles:
             try:
                 links = check_links(chain, bundle)
@@ -99,12 +99,12 @@ async def fetch_events(source: WorldSource, bundle: BlockBundle) -> tuple[WorldE
     blobs = {segment.content_hash: await source.blob(segment.content_hash) for segment in segments}
     events = read_events(segments, blobs.__getitem__)
     if event_root_of(events) != bundle.block.event_root:
-        says = "the journal is not the one that the block names"
-        raise HashMismatch(says, field="block.event_root", value=bundle.block.event_root)
+        message = "the journal is not the one that the block names"
+        raise HashMismatch(message, field="block.event_root", value=bundle.block.event_root)
     return events
 
 
 def _check_root(tree: Tree, bundle: BlockBundle) -> None:
     if tree.root != bundle.block.state_root:
-        says = f"the journal leads to {tree.root}"
-        raise HashMismatch(says, field="block.state_root", value=bundle.block.state_root)
+        message = f"the journal leads to {tree.root}"
+        raise HashMismatch(message, field="block.state_root", value=bundle.block.state_root)

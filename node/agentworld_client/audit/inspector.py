@@ -49,7 +49,7 @@ class Inspector:
 
     async def block(self, name: str) -> dict[str, Any]:
         """Return a verified block with its actions and certificate. ``name`` is a height or a block hash."""
-        bundle = await self._bundle(name)
+        bundle = await self._fetch_verified_block(name)
         block = bundle.block
         return {
             "block_hash": block_hash_of(block),
@@ -71,15 +71,22 @@ class Inspector:
         if not 0 < len(key.encode()) <= MAX_KEY_BYTES:
             raise InvalidField(f"must have 1 to {MAX_KEY_BYTES} bytes", field="key", value=key)
         if height is None and isinstance(self._source, GatewayClient):
-            at, root, data, proof = await self._proved(self._source, key)
+            state_height, root, data, proof = await self._fetch_proven_value(self._source, key)
         else:
-            at, tree, proof = await self._tree(height)
+            state_height, tree, proof = await self._rebuild_state(height)
             root, data = tree.root, tree.get(key.encode())
         if data is None:
-            says = f"the state of height {at} has no such key, which its root {root} proves"
-            raise NotFound(says, field="key", value=key)
+            message = f"the state of height {state_height} has no such key, which its root {root} proves"
+            raise NotFound(message, field="key", value=key)
         value = document(decode_value(data))
-        return {"key": key, "height": at, "state_root": root, "value": value, "value_cbor": data.hex(), "proof": proof}
+        return {
+            "key": key,
+            "height": state_height,
+            "state_root": root,
+            "value": value,
+            "value_cbor": data.hex(),
+            "proof": proof,
+        }
 
     async def entries(
         self, prefix: str, *, after: str = "", most: int = 10_000, height: int | None = None
@@ -91,13 +98,13 @@ class Inspector:
         """
         if height is None and isinstance(self._source, GatewayClient):
             tip = await self._source.tip()
-            at = 0 if tip is None else tip.height
-            entries = await self._source.state_entries(prefix, most=most, after=after, height=at)
-            return {"height": at, "entries": {entry["key"]: entry["value"] for entry in entries}, "proof": []}
-        at, tree, proof = await self._tree(height)
-        found = islice(tree.items(prefix.encode(), after=after.encode()), most)
-        listed = {key.decode(): document(decode_value(data)) for key, data in found}
-        return {"height": at, "entries": listed, "proof": proof}
+            state_height = 0 if tip is None else tip.height
+            entries = await self._source.state_entries(prefix, most=most, after=after, height=state_height)
+            return {"height": state_height, "entries": {entry["key"]: entry["value"] for entry in entries}, "proof": []}
+        state_height, tree, proof = await self._rebuild_state(height)
+        items = islice(tree.items(prefix.encode(), after=after.encode()), most)
+        values = {key.decode(): document(decode_value(data)) for key, data in items}
+        return {"height": state_height, "entries": values, "proof": proof}
 
     async def receipt(self, action_id: str) -> dict[str, Any]:
         """Return the verified receipt of an action.
@@ -108,28 +115,28 @@ class Inspector:
         height = await self._source.height_of_action(action_id)
         if height is None:
             return {"action_id": action_id, "status": "pooled", "proof": []}
-        bundle = await self._bundle(str(height))
+        bundle = await self._fetch_verified_block(str(height))
         block = bundle.block
-        with _proving(block.height):
+        with _verifying(block.height):
             data = await self._source.blob(block.receipts_root)
             receipts = decode(ReceiptList, data, limit=RECEIPTS_LIMIT).receipts
-            found = next((item for item in receipts if item.action_id == action_id), None)
-            if found is None:
+            receipt = next((item for item in receipts if item.action_id == action_id), None)
+            if receipt is None:
                 raise HashMismatch("the block that is named has no such action", field="receipt", value=action_id)
         proof = [*self._proof_of(bundle), "the receipt is in the list that the block names by its hash"]
-        action = bundle.batch.actions[found.position] if found.position < len(bundle.batch.actions) else None
+        action = bundle.batch.actions[receipt.position] if receipt.position < len(bundle.batch.actions) else None
         if action is not None and action.action_id == action_id:
             proof.append("the action is at this position of the batch that the block names")
-        return {"status": "committed", **document(found), "action": document(action), "proof": proof}
+        return {"status": "committed", **document(receipt), "action": document(action), "proof": proof}
 
     async def snapshot(self, name: str) -> dict[str, Any]:
         """Return the verified manifest of a snapshot. ``name`` is its height or the content hash of its manifest."""
         height = name
         if is_hash(name):
-            with _proving(0):
+            with _verifying(0):
                 manifest = decode(SnapshotManifest, await self._source.blob(name), limit=MANIFEST_LIMIT)
             height = str(manifest.epoch)
-        bundle = await self._bundle(height)
+        bundle = await self._fetch_verified_block(height)
         block = bundle.block
         reference = block.snapshot_ref
         if reference is None or (is_hash(name) and name != reference):
@@ -137,7 +144,7 @@ class Inspector:
             remedy = f"there is one every {interval} heights"
             raise NotFound("the block names no such snapshot", field="snapshot", value=name, remedy=remedy)
         data = await self._source.blob(reference)
-        with _proving(block.height):
+        with _verifying(block.height):
             manifest = load_manifest(reference, lambda _: data)
             for field, expected in (("epoch", block.height), ("state_root", block.state_root)):
                 if getattr(manifest, field) != expected:
@@ -155,41 +162,41 @@ class Inspector:
         except MalformedEncoding as error:
             raise NotFound("is no journal segment", field="segment", value=content_hash) from error
         proof = ["the events hash to the id that was asked for"]
-        answer = {"segment": content_hash, "size_bytes": len(data), "height": None}
+        result = {"segment": content_hash, "size_bytes": len(data), "height": None}
         # Each block is one tick, so the events' tick is the height of the block that should reference the segment.
         for bundle in await self._source.blocks(events[0].tick, limit=1) if events else ():
             if any(item.content_hash == content_hash for item in bundle.block.segments):
-                await self._check(bundle)
-                answer["height"] = bundle.block.height
+                await self._verify_block(bundle)
+                result["height"] = bundle.block.height
                 proof = [*self._proof_of(bundle), "the segment is one that the block names by its hash"]
-        return {**answer, "events": document(events), "proof": proof}
+        return {**result, "events": document(events), "proof": proof}
 
-    async def _proved(self, client: GatewayClient, key: str) -> tuple[int, str, bytes | None, list[str]]:
+    async def _fetch_proven_value(self, client: GatewayClient, key: str) -> tuple[int, str, bytes | None, list[str]]:
         """Fetch a key with its Merkle proof, and verify the proof against a certified block.
 
         Returns the height, the state root, the encoded value (None if the key is absent) and the proof sentences.
         """
-        answer = await client.state(key, proof=True)
+        response = await client.state(key, proof=True)
         try:
-            height, root = int(answer["height"]), str(answer["state_root"])
-            encoded = bytes.fromhex(answer["proof"])
+            height, root = int(response["height"]), str(response["state_root"])
+            encoded = bytes.fromhex(response["proof"])
         except (KeyError, ValueError, TypeError) as error:
-            says = "the node's answer has no proof"
-            raise VerificationFailed(says, height=0, cause_code=MalformedEncoding.code, place="state") from error
-        with _proving(height):
+            message = "the node's answer has no proof"
+            raise VerificationFailed(message, height=0, cause_code=MalformedEncoding.code, place="state") from error
+        with _verifying(height):
             data = verify_proof(root, key.encode(), decode(StateProof, encoded))
         if height == 0:
             expected, proof = genesis_state(self._genesis).root, ["the state is that of the genesis document"]
         else:
-            bundle = await self._bundle(str(height))
+            bundle = await self._fetch_verified_block(str(height))
             expected, proof = bundle.block.state_root, self._proof_of(bundle)
         if root != expected:
-            says = f"the state root must be {expected}, the proof is for {root}"
-            raise VerificationFailed(says, height=height, cause_code=HashMismatch.code, place="state_root")
+            message = f"the state root must be {expected}, the proof is for {root}"
+            raise VerificationFailed(message, height=height, cause_code=HashMismatch.code, place="state_root")
         proof.append("a path through the state tree leads from the state root to the value")
         return height, root, data, proof
 
-    async def _tree(self, height: int | None) -> tuple[int, Tree, list[str]]:
+    async def _rebuild_state(self, height: int | None) -> tuple[int, Tree, list[str]]:
         """Rebuild the state at a height, by default the latest. Return the height, the tree and the proof sentences."""
         if height is None:
             tip = await self._source.tip()
@@ -197,36 +204,36 @@ class Inspector:
         tree = await state_at(self._source, self._genesis, height)
         return height, tree, [f"the state of height {height} was rebuilt from journals that certified blocks name"]
 
-    async def _bundle(self, name: str) -> BlockBundle:
+    async def _fetch_verified_block(self, name: str) -> BlockBundle:
         """Fetch a block by height or hash, and verify that a quorum of a valid membership directory committed it."""
         if not is_hash(name) and not (name.isdecimal() and len(name) < 20):
             raise InvalidField("must be a height or a content id", field="id", value=name)
         bundle = await self._source.block(name)
         block = bundle.block
-        asked = block_hash_of(block) if is_hash(name) else str(block.height)
-        if name.lstrip("0") != asked.lstrip("0"):
-            says = "another block was returned than was asked for"
-            raise VerificationFailed(says, height=block.height, cause_code=HashMismatch.code, place="block")
-        await self._check(bundle)
+        returned = block_hash_of(block) if is_hash(name) else str(block.height)
+        if name.lstrip("0") != returned.lstrip("0"):
+            message = "another block was returned than was asked for"
+            raise VerificationFailed(message, height=block.height, cause_code=HashMismatch.code, place="block")
+        await self._verify_block(bundle)
         return bundle
 
-    async def _check(self, bundle: BlockBundle) -> None:
+    async def _verify_block(self, bundle: BlockBundle) -> None:
         epoch = bundle.block.directory_epoch
         if len(self._directories) < epoch:
-            await self._prove_directories(epoch)
-        with _proving(bundle.block.height):
+            await self._verify_directories(epoch)
+        with _verifying(bundle.block.height):
             if not 1 <= epoch <= len(self._directories):
                 raise NotFound("there is no such epoch", field="block.directory_epoch", value=epoch)
             check_standalone(bundle, self._directories[epoch - 1])
 
-    async def _prove_directories(self, last: int) -> None:
+    async def _verify_directories(self, last: int) -> None:
         """Fetch the membership directories up to epoch ``last``, and verify each against its predecessor."""
-        found = [self._genesis.directory]
+        directories = [self._genesis.directory]
         for proposed in (await fetch_directories(self._source, last))[1:]:
-            with _proving(0):
-                check_next_directory(found[-1], proposed)
-            found.append(proposed)
-        self._directories = found
+            with _verifying(0):
+                check_next_directory(directories[-1], proposed)
+            directories.append(proposed)
+        self._directories = directories
 
     def _proof_of(self, bundle: BlockBundle) -> list[str]:
         epoch, votes = bundle.block.directory_epoch, len(bundle.certificate.votes)
@@ -243,15 +250,15 @@ async def check_trusted(source: WorldSource, trusted_genesis: str | None) -> Gen
     """
     genesis = await source.genesis()
     prove_genesis(genesis)
-    with _proving(0):
-        found = genesis_hash(genesis)
-        if trusted_genesis not in (None, found):
-            raise HashMismatch(f"must be {trusted_genesis}", field="genesis", value=found)
+    with _verifying(0):
+        actual_hash = genesis_hash(genesis)
+        if trusted_genesis not in (None, actual_hash):
+            raise HashMismatch(f"must be {trusted_genesis}", field="genesis", value=actual_hash)
     return genesis
 
 
 @contextmanager
-def _proving(height: int) -> Iterator[None]:
+def _verifying(height: int) -> Iterator[None]:
     """Translate the error of a failed check into VerificationFailed at ``height``.
 
     Missing data, retryable errors and gateway errors pass through, because they are no evidence of invalid data.

@@ -94,7 +94,7 @@ async def changes_between(
         if height <= low:
             first = step.after
         else:
-            _note_causes(touched, height, step.before, step.events)
+            _record_causes(touched, height, step.before, step.events)
         last = step.after
         progress(height, high)
     before, after = (first, last) if start <= end else (last, first)
@@ -111,7 +111,7 @@ async def changes_between(
     )
 
 
-def _note_causes(
+def _record_causes(
     touched: dict[bytes, tuple[int, Cause]], height: int, tree: Tree, events: Iterable[WorldEvent]
 ) -> None:
     """Apply a block's events to ``tree``, and update each changed key's event count and last cause in ``touched``."""

@@ -17,16 +17,16 @@ from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.state_records import ModuleStateRecord
 from agentworld_core.world.tree import Tree
 
-MOST_PARTS = 50
-MOST_NUMBERS = 20
+MAX_PARTS = 50
+MAX_NUMERIC_FIELDS = 20
 """The maximum number of numeric fields that are summarized per part. A row may have a field for every agent."""
 
-_PARTS = {b"active": 1, b"agent": 1, b"object": 1, b"resource": 1, b"modstate": 2, b"row": 3}
+_PART_NAME_SEGMENTS = {b"active": 1, b"agent": 1, b"object": 1, b"resource": 1, b"modstate": 2, b"row": 3}
 """The key prefixes that are compared, and how many key segments form a part's name. Other keys are bookkeeping."""
 _ABSENT: Any = object()
 
 
-async def compare_outcomes(
+async def compare_states(
     one: WorldSource,
     other: WorldSource,
     *,
@@ -54,31 +54,39 @@ def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
     differing keys in the omitted parts. Pairs of values have ``one`` first and ``other`` second.
     """
     parts: dict[bytes, dict[str, Any]] = {}
-    left_out = 0
+    omitted_keys = 0
     for key, first, second in other.changes(one):
-        words = key.split(b"/")
-        if words[0] not in _PARTS or (words[0] == b"agent" and _value(key, first) == _value(key, second)):
+        segments = key.split(b"/")
+        if segments[0] not in _PART_NAME_SEGMENTS or (
+            segments[0] == b"agent" and _visible_value(key, first) == _visible_value(key, second)
+        ):
             continue
-        name = b"/".join(words[: _PARTS[words[0]]])
-        if name not in parts and len(parts) == MOST_PARTS:
-            left_out += 1
+        name = b"/".join(segments[: _PART_NAME_SEGMENTS[segments[0]]])
+        if name not in parts and len(parts) == MAX_PARTS:
+            omitted_keys += 1
             continue
         part = parts.setdefault(name, {"part": name.decode(), "differing": 0, "differences": [], "more": False})
         part["differing"] += 1
         row = key[len(name) + 1 :].decode()
-        for path, *pair in () if part["more"] else _differences(_value(key, first), _value(key, second), ()):
+        for path, *pair in (
+            () if part["more"] else _differences(_visible_value(key, first), _visible_value(key, second), ())
+        ):
             if len(part["differences"]) == most:
                 part["more"] = True
                 break
-            sides = {side: document(it) for side, it in zip(("one", "other"), pair, strict=True) if it is not _ABSENT}
+            sides = {
+                side: document(value)
+                for side, value in zip(("one", "other"), pair, strict=True)
+                if value is not _ABSENT
+            }
             part["differences"].append({"key": row, "path": list(path), **sides})
     for name, part in parts.items():
         if not name.startswith(b"modstate/"):
-            part.update(_summed_up(name + b"/", (one, other)))
-    return {"parts": list(parts.values()), "more_keys": left_out}
+            part.update(_statistics(name + b"/", (one, other)))
+    return {"parts": list(parts.values()), "more_keys": omitted_keys}
 
 
-def _value(key: bytes, data: bytes | None) -> Any:
+def _visible_value(key: bytes, data: bytes | None) -> Any:
     """Decode a state value and keep the fields that matter to users. A missing key or a helper agent is ``_ABSENT``."""
     if data is None:
         return _ABSENT
@@ -101,29 +109,32 @@ def _differences(one: Any, other: Any, path: tuple[str, ...]) -> Iterator[tuple[
         yield path, one, other
 
 
-def _summed_up(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
+def _statistics(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
     """Return the entry counts under a key prefix in both states, and statistics of the numeric fields that differ.
 
     The statistics are the count, sum, minimum and maximum.
     """
     counts, fields = [0, 0], dict[tuple[str, ...], list[Any]]()
 
-    def note(value: Any, path: tuple[str, ...], side: int) -> None:
+    def add_numbers(value: Any, path: tuple[str, ...], side: int) -> None:
         if type(value) is dict:
             for name in sorted(value, key=lambda name: type(value[name]) is dict):
-                note(value[name], (*path, name), side)
-        elif type(value) is int and (path in fields or len(fields) < MOST_NUMBERS):
+                add_numbers(value[name], (*path, name), side)
+        elif type(value) is int and (path in fields or len(fields) < MAX_NUMERIC_FIELDS):
             pair = fields.setdefault(path, [None, None])
-            count, total, least, largest = pair[side] or (0, 0, value, value)
-            pair[side] = count + 1, total + value, min(least, value), max(largest, value)
+            count, total, smallest, largest = pair[side] or (0, 0, value, value)
+            pair[side] = count + 1, total + value, min(smallest, value), max(largest, value)
 
     for side, tree in enumerate(trees):
         for key, data in tree.items(prefix):
-            note(value := _value(key, data), (), side)
+            add_numbers(value := _visible_value(key, data), (), side)
             counts[side] += value is not _ABSENT
     names = "count", "sum", "least", "most"
     numbers = [
-        {"path": list(path), "values": [it and dict(zip(names, it, strict=True)) for it in pair]}
+        {
+            "path": list(path),
+            "values": [statistics and dict(zip(names, statistics, strict=True)) for statistics in pair],
+        }
         for path, pair in sorted(fields.items())
         if pair[0] != pair[1]
     ]

@@ -88,12 +88,12 @@ class BundleStore:
 
     def __init__(self, folder: Path):
         self._folder = folder
-        with _typed(folder):
+        with _store_errors(folder):
             folder.mkdir(parents=True, exist_ok=True)
 
     def get(self, height: int) -> BlockBundle | None:
         """Return the cached block at a height, or None. A damaged file is deleted and counts as missing."""
-        with _typed(self._folder):
+        with _store_errors(self._folder):
             try:
                 data = self._path(height).read_bytes()
             except FileNotFoundError:
@@ -107,12 +107,12 @@ class BundleStore:
     def put(self, bundle: BlockBundle) -> None:
         """Write a block to the cache."""
         # No fsync is needed: a block that a power failure has damaged is fetched again.
-        with _typed(self._folder), written_whole(self._path(bundle.block.height), durable=False) as file:
+        with _store_errors(self._folder), written_whole(self._path(bundle.block.height), durable=False) as file:
             file.write(encode(bundle))
 
     def forget(self, height: int) -> None:
         """Delete the cached block at a height, if there is one."""
-        with _typed(self._folder):
+        with _store_errors(self._folder):
             self._path(height).unlink(missing_ok=True)
 
     def _path(self, height: int) -> Path:
@@ -157,7 +157,7 @@ class Verifier:
         self._sandbox = sandbox
         self._store = store
         self._observer: Observer | None = None
-        self._first = 1
+        self._first_height = 1
         self._actions = 0
         self._fetched = 0
         self._stored = 0
@@ -194,41 +194,45 @@ class Verifier:
         """
         tip = await source.tip()
         announced = tip.height if tip is not None else 0
-        goal = up_to if up_to is not None else announced
-        if goal > max(announced, self.chain.height):
+        target_height = up_to if up_to is not None else announced
+        if target_height > max(announced, self.chain.height):
             raise NotAvailable(
-                f"the newest height is {announced}", field="height", value=goal, remedy="try again later"
+                f"the newest height is {announced}", field="height", value=target_height, remedy="try again later"
             )
-        if start > max(goal, 1):
-            raise InvalidField(f"must not be above {goal}, the last height to verify", field="from", value=start)
+        if start > max(target_height, 1):
+            raise InvalidField(
+                f"must not be above {target_height}, the last height to verify", field="from", value=start
+            )
         if self.chain.height == 0 and start > 1:
             chain = await chain_before(source, self.genesis, start - 1)
             self.chain = dataclasses.replace(chain, sandbox=self._sandbox)
-            self._first = self.chain.height + 1
-        while self.chain.height < goal:
-            if not await self._take_stored(source) and not await self._fetch(source, goal, progress):
-                says = f"height {announced} is announced, but this block is not served"
-                raise VerificationFailed(says, height=self.chain.height + 1, place="blocks")
-            progress(self.chain.height, goal)
+            self._first_height = self.chain.height + 1
+        while self.chain.height < target_height:
+            if not await self._verify_cached(source) and not await self._verify_next_page(
+                source, target_height, progress
+            ):
+                message = f"height {announced} is announced, but this block is not served"
+                raise VerificationFailed(message, height=self.chain.height + 1, place="blocks")
+            progress(self.chain.height, target_height)
         if tip is not None and self.chain.height == tip.height:
             self.check_tip(tip)
         return self.report()
 
     def check_tip(self, tip: Tip) -> None:
         """Raise VerificationFailed unless the block hash and state root in ``tip`` match the last verified block."""
-        for what, stated, found in (
+        for name, stated, verified in (
             ("block", tip.block_hash, self.chain.block_hash),
             ("state root", tip.state_root, self.chain.state_root),
         ):
-            if stated != found:
-                says = f"the announced {what} {stated} is not the {self._verb} one {found}"
-                raise VerificationFailed(says, height=tip.height, cause_code=HashMismatch.code, place="head")
+            if stated != verified:
+                message = f"the announced {name} {stated} is not the {self._verb} one {verified}"
+                raise VerificationFailed(message, height=tip.height, cause_code=HashMismatch.code, place="head")
 
     @property
     def _verb(self) -> str:
         return "replayed" if self.replay else "verified"
 
-    async def _take_stored(self, source: WorldSource) -> bool:
+    async def _verify_cached(self, source: WorldSource) -> bool:
         """Verify the next block from the cache, and return whether there was a valid one.
 
         An invalid block is damaged or belongs to another world, and is deleted from the cache.
@@ -238,7 +242,7 @@ class Verifier:
         if bundle is None:
             return False
         try:
-            await self._take(bundle, source)
+            await self._verify_block(bundle, source)
         except VerificationFailed:
             if self._store is not None:
                 self._store.forget(height)
@@ -261,26 +265,28 @@ class Verifier:
             fetched_blocks=self._fetched,
             stored_blocks=self._stored,
             signers=self._signers,
-            from_height=self._first,
+            from_height=self._first_height,
             replayed=self.replay,
             renewals=tuple(at.effective_height for at in self.chain.directories if at.directory.activation_delay == 0),
         )
 
-    async def _fetch(self, source: WorldSource, goal: int, progress: Callable[[int, int], None]) -> int:
+    async def _verify_next_page(
+        self, source: WorldSource, target_height: int, progress: Callable[[int, int], None]
+    ) -> int:
         """Fetch, verify and cache the next page of blocks up to the target height, and return their number."""
         count = 0
         for bundle in await source.blocks(self.chain.height + 1):
-            if self.chain.height >= goal:
+            if self.chain.height >= target_height:
                 break
-            await self._take(bundle, source)
+            await self._verify_block(bundle, source)
             if self._store is not None:
                 self._store.put(bundle)
             count += 1
-            progress(self.chain.height, goal)
+            progress(self.chain.height, target_height)
         self._fetched += count
         return count
 
-    async def _take(self, bundle: BlockBundle, source: WorldSource) -> None:
+    async def _verify_block(self, bundle: BlockBundle, source: WorldSource) -> None:
         """Verify the next block and advance the chain. Raise VerificationFailed if the block is invalid."""
         chain, execution = self.chain, None
         try:
@@ -338,7 +344,9 @@ async def compare_results(batch: ActionBatch, one: Results, other: Results) -> D
     index = differing_segment(one[0].segments, other[0].segments)
     try:
         if index is not None:
-            events = [await _segment(block.segments[index : index + 1], fetch) for block, fetch in (one, other)]
+            events = [
+                await _fetch_segment_events(block.segments[index : index + 1], fetch) for block, fetch in (one, other)
+            ]
             event = compare_events(*events, positions=action_positions(batch))
         if one[0].receipts_root != other[0].receipts_root:
             lists = [await fetch(block.receipts_root) for block, fetch in (one, other)]
@@ -350,7 +358,7 @@ async def compare_results(batch: ActionBatch, one: Results, other: Results) -> D
     return earlier_difference(event, receipt, receipts[1])
 
 
-async def _segment(
+async def _fetch_segment_events(
     segments: Sequence[JournalSegmentRef], fetch: Callable[[str], Awaitable[bytes]]
 ) -> tuple[WorldEvent, ...]:
     """Fetch journal segments and return their events."""
@@ -359,7 +367,7 @@ async def _segment(
 
 
 @contextmanager
-def _typed(folder: Path) -> Iterator[None]:
+def _store_errors(folder: Path) -> Iterator[None]:
     """Translate an OSError into an InvalidField error that names the cache directory."""
     try:
         yield

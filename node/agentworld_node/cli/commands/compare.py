@@ -8,8 +8,8 @@ import typer
 from rich.text import Text
 
 from agentworld_client.audit.divergence import Comparison, Divergence, Verdict, compare
-from agentworld_client.audit.fork_comparison import Futures, compare_futures
-from agentworld_client.audit.state_summary import compare_outcomes
+from agentworld_client.audit.fork_comparison import ForkComparison, compare_forks
+from agentworld_client.audit.state_summary import compare_states
 from agentworld_client.errors import is_address, without_credentials
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import AgentWorldError
@@ -49,7 +49,7 @@ async def compare_(
     """
     async with open_source(source or gateway) as one, open_source(other) as second:
         with progress_bar("comparing") as advance:
-            futures = await compare_futures(one, second, progress=advance)
+            futures = await compare_forks(one, second, progress=advance)
             if futures is not None:
                 became = await _outcome(one, second, None, rows, advance)
                 return Answer(
@@ -80,7 +80,7 @@ async def _outcome(
 ) -> dict[str, Any] | None:
     """Returns what has become of two worlds, or why that is not known: where they part is worth saying without it."""
     try:
-        return await compare_outcomes(one, other, up_to=up_to, most=rows, progress=advance) if rows else None
+        return await compare_states(one, other, up_to=up_to, most=rows, progress=advance) if rows else None
     except AgentWorldError as error:
         return {"error": error.as_dict()}
 
@@ -133,7 +133,7 @@ def _choose_titles(worlds: tuple[str, str], sources: tuple[str, str]) -> tuple[s
     return f"{worlds[0]} ({first})", f"{worlds[1]} ({second})"
 
 
-def _print_futures(found: Futures, outcome: dict[str, Any] | None, *, sources: tuple[str, str]) -> None:
+def _print_futures(found: ForkComparison, outcome: dict[str, Any] | None, *, sources: tuple[str, str]) -> None:
     titles = _choose_titles(found.worlds, sources)
     origin, (one, other) = found.origin, titles
     pairs: list[tuple[str, object]] = [("the same up to", f"{origin.world_id}, height {origin.height}")]

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from agentworld_client.audit.fork_comparison import name_of
+from agentworld_client.audit.fork_comparison import module_label
 from agentworld_client.audit.history import chain_at
 from agentworld_client.audit.inspector import check_trusted
 from agentworld_client.source import WorldSource
@@ -105,7 +105,7 @@ async def fork(
 
 def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]]) -> Answer:
     port = "" if is_free(8080) else " --port 0"
-    modules = [name_of(manifest) for manifest in new]
+    modules = [module_label(manifest) for manifest in new]
     replaced = {manifest["module_id"] for manifest in new}
     table = open_table(chain.tree)
     old = [] if table is None else [item for item in table.modules if item.module_id not in replaced]

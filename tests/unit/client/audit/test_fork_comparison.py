@@ -8,19 +8,19 @@ import pytest
 
 from agentworld.world import World
 from agentworld_client.audit.archive import ArchiveSource
-from agentworld_client.audit.fork_comparison import Futures, compare_futures
+from agentworld_client.audit.fork_comparison import ForkComparison, compare_forks
 from agentworld_client.errors import VerificationFailed
 
 COUNTER = Path(__file__).parents[4] / "examples" / "modules" / "counter" / "counter.wasm"
 
 
-async def compared(folder: Path, one: World, other: World) -> Futures | None:
+async def compared(folder: Path, one: World, other: World) -> ForkComparison | None:
     """What comparing the archives of two worlds comes to."""
     paths = [folder / f"{number}.tar" for number in (1, 2)]
     for world, path in zip((one, other), paths, strict=True):
         world.export(path)
     with ArchiveSource(paths[0]) as first, ArchiveSource(paths[1]) as second:
-        return await compare_futures(first, second)
+        return await compare_forks(first, second)
 
 
 def a_world(name: str = "world") -> World:
