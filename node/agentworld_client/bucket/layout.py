@@ -1,15 +1,16 @@
-"""Names in the bucket of a world, and the pages that say by height which blocks it has.
+"""The object names in a world's bucket, and the index pages that list its blocks by height.
 
 ::
 
-    ab/abcd…                              every blob, named after its content id, also of other worlds of this name
-    GENESIS/blocks/000000000001           the blocks from this height on, 256 at most
+    ab/abcd…                              a blob, named by its content hash; shared by worlds with this name
+    GENESIS/blocks/000000000001           an index page: up to 256 blocks from this height on
     GENESIS/verified/000000000001         a copy of a full page whose blocks a node has read back before pruning them
-    GENESIS/directories/000002            each directory that governance has signed
-    GENESIS/revocations/KEY
-    GENESIS/keys/TIME-DIGEST.age          the keys of the world, encrypted for spec.backup.recipients
+    GENESIS/directories/000002            a membership directory, signed by governance
+    GENESIS/revocations/KEY               a key revocation
+    GENESIS/keys/TIME-DIGEST.age          a key backup, encrypted for spec.backup.recipients
 
-GENESIS is the hash of the genesis.
+GENESIS is the genesis hash. An index page is a text file with one line per block, which has the content hashes of the
+block and of its certificate.
 """
 
 from __future__ import annotations
@@ -28,43 +29,46 @@ ROW_BYTES = 130
 
 @dataclass(frozen=True)
 class Row:
-    """The content ids of a block and of a certificate for it."""
+    """One line of an index page: the content hashes of a block and of its commit certificate."""
 
     block: str
     certificate: str
 
 
 def blob_name(blob_id: str) -> str:
-    """Returns the name of the object that holds a blob."""
+    """Return the name of the object that stores the blob with this content hash."""
     return f"{blob_id[:2]}/{blob_id}"
 
 
 NOT_WHOLE = "take back its last version, if the bucket keeps them; else keep a copy elsewhere before you remove it"
-"""What to do about an object that is damaged: the nodes that could make it again may be gone."""
+"""The remedy for a damaged object. It is cautious, because the nodes that could recreate the object may be gone."""
 
 
 def first_on_page(height: int) -> int:
-    """Returns the height with which the page of a height begins."""
+    """Return the first height of the index page that contains ``height``."""
     return height - (height - 1) % PAGE
 
 
 def page_name(genesis_hash: str, height: int) -> str:
-    """Returns the name of the page with a height."""
+    """Return the object name of the index page that contains ``height``."""
     return f"{genesis_hash}/blocks/{first_on_page(height):012d}"
 
 
 def verified_page_name(genesis_hash: str, height: int) -> str:
-    """Return the name of the verified copy of the page with a height."""
+    """Return the object name of the verified copy of the index page that contains ``height``."""
     return f"{genesis_hash}/verified/{first_on_page(height):012d}"
 
 
 def encode_page(rows: Iterable[Row]) -> bytes:
-    """Return the content of a page."""
+    """Encode the rows of an index page, one line per block."""
     return "".join(f"{row.block} {row.certificate}\n" for row in rows).encode()
 
 
 def read_page(data: bytes | None, name: str) -> list[Row]:
-    """Returns the rows of a page; none where there is no such page."""
+    """Parse an index page into its rows. None, for a missing page, gives an empty list.
+
+    Raises InvalidField, which reports the object ``name``, if the page is malformed.
+    """
     rows = [Row(*(part.decode() for part in found.groups())) for found in _ROW.finditer(data or b"")]
     if len(rows) * ROW_BYTES != len(data or b"") or len(rows) > PAGE:
         raise InvalidField("is no list of blocks", field=name, remedy=NOT_WHOLE)

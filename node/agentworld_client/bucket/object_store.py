@@ -1,4 +1,4 @@
-"""Folder of a world in a bucket of an S3-compatible object store."""
+"""Access a world's objects in an S3-compatible bucket, and translate the store's errors into advice."""
 
 from __future__ import annotations
 
@@ -51,29 +51,38 @@ TROUBLES = (
     ),
     (r"", "gives answers that make no sense", "correct endpoint: it is no S3-compatible object store"),
 )
-"""What is wrong and what to do, by what the library says. That itself is not shown, as servers repeat parts of keys."""
+"""(Pattern in the library's error text, cause, remedy). The first match applies.
+
+The error text itself is never shown, because servers echo parts of the access key in it.
+"""
 
 
 PART_BYTES = 1024 * 1024
 MAX_LISTED = 1_000_000
-"""Objects in one folder, each of which takes some hundred bytes of memory."""
+"""The maximum number of objects in one listing. Each takes a few hundred bytes of memory."""
 OTHER_OBJECTS = "remove from the bucket what no node has put there"
 
 
 class ChecksumWanted(NotAvailable):
-    """The bucket takes only objects with a checksum, as one with Object Lock does; some others take none with it."""
+    """The bucket accepts only uploads with a checksum, as buckets with Object Lock do.
+
+    Checksums are not sent by default, because some other stores reject them.
+    """
 
 
 class ObjectStore:
-    """Reads and writes objects by their names in such a folder; errors are those of ``opened``."""
+    """Reads and writes objects under the prefix of one world.
+
+    Create it with ``open_store``, which translates errors.
+    """
 
     def __init__(self, store: S3Store):
         self._store = store
 
     async def get(self, name: str, *, limit: int = MAX_BLOB_BYTES) -> bytes | None:
-        """Returns an object, None when there is none; TooLarge for one that no such object can be, before it is read.
+        """Return the content of an object, or None if it does not exist.
 
-        ``limit`` is the most bytes that an object of its kind has.
+        Raises TooLarge for an object of more than ``limit`` bytes, without downloading all of it.
         """
         try:
             found = await self._store.get_async(name)
@@ -84,7 +93,7 @@ class ObjectStore:
             raise _too_large(name, limit)
         if size:
             async for part in found.stream(min_chunk_size=PART_BYTES):
-                # A server may send more than it has said.
+                # A server may send more bytes than the size that it announced.
                 left -= len(part)
                 if left < 0:
                     raise _too_large(name, limit)
@@ -94,18 +103,21 @@ class ObjectStore:
         return b"".join(parts)
 
     async def put(self, name: str, data: bytes) -> None:
-        """Writes an object in one piece."""
+        """Upload an object in a single request."""
         await self._store.put_async(name, data, use_multipart=False)
 
     async def put_once(self, name: str, data: bytes) -> None:
-        """Writes an object that never changes, unless it is there."""
+        """Upload an immutable object, unless an object with this name and size already exists."""
         with contextlib.suppress(FileNotFoundError):
             if (await self._store.head_async(name))["size"] == len(data):
                 return
         await self.put(name, data)
 
     async def sizes(self, folder: str) -> dict[str, int]:
-        """Returns the names of all objects in a folder, in order, with their sizes."""
+        """List the objects under the prefix ``folder``, and return their sizes by name, in name order.
+
+        Raises TooLarge if there are more than a million.
+        """
         found = dict[str, int]()
         async for part in self._store.list(folder):
             found |= {item["path"]: item["size"] for item in part}
@@ -114,7 +126,7 @@ class ObjectStore:
         return dict(sorted(found.items()))
 
     async def folders(self) -> list[str]:
-        """Returns the names of the folders that there are."""
+        """Return the sorted top-level prefixes ("folders") below the world's prefix."""
         return sorted((await self._store.list_with_delimiter_async())["common_prefixes"])
 
 
@@ -123,11 +135,11 @@ def _too_large(name: str, limit: int) -> TooLarge:
 
 
 Secrets = Callable[[SecretEntry], bytes]
-"""Returns an entry of a Secret as it is now, or raises OSError or ValueError."""
+"""A function that returns the current value of a Secret entry, or raises OSError or ValueError."""
 
 
 def in_folder(folder: Path) -> Secrets:
-    """Returns secrets as nodes have them: each in a file of its own."""
+    """Return a function that reads Secret entries from a directory with one file per entry, as nodes have them."""
     return lambda entry: (folder / entry.file_name).read_bytes()
 
 
@@ -140,29 +152,31 @@ def opened(
     checksums: bool = False,
     field: str = "spec.storage.objectStore",
 ) -> Iterator[ObjectStore]:
-    """The folder of a world in a bucket; NotAvailable says what is wrong with the bucket, and what to do.
+    """Yield an ``ObjectStore`` for the objects of a world in the bucket that ``spec`` describes.
 
-    ``field`` is where a person names the bucket.
+    Store errors inside the ``with`` block are raised as NotAvailable, with a cause and a remedy. ``field`` is the
+    setting that such an error points the user to. ``checksums`` adds a SHA-256 checksum to each upload.
     """
-    # Late, because few worlds have a bucket.
+    # Imported lazily, because few worlds have a bucket.
     from obstore.store import S3Store
 
     with explained_errors(spec, checksums=checksums, field=field):
         if not spec.secrets:
-            # The library would take the identity of the machine, and ask a metadata service for it.
+            # Without credentials, the library would request the machine's identity from a cloud metadata service.
             raise ValueError("no key")
 
         def credential() -> S3Credential:
             key_id, key = (secrets(entry).decode(errors="replace").strip() for entry in spec.secrets)
-            # The library asks again when no more than five minutes are left: so it takes up a key that was changed.
+            # The library refreshes credentials that expire within five minutes. This expiry therefore makes it read
+            # them again, and pick up a rotated key.
             soon = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)
             return {"access_key_id": key_id, "secret_access_key": key, "expires_at": soon}
 
-        credential()  # so that a missing key is said before anything is sent
+        credential()  # report a missing key before any request is sent
         store = S3Store(
             spec.bucket,
             prefix="/".join([*filter(None, spec.prefix.split("/")), world_id]),
-            # Key and address are given so that no variable of the environment changes them.
+            # The credentials and the endpoint are explicit, so that environment variables cannot override them.
             credential_provider=credential,
             aws_endpoint_url_s3=spec.url,
             region=spec.signing_region,

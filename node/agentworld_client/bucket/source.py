@@ -1,4 +1,4 @@
-"""A bucket as a source of the blocks of a world; whoever reads it checks everything that it returns."""
+"""Read a world's blocks from its bucket. The bucket is not trusted, so callers must verify the blocks."""
 
 from __future__ import annotations
 
@@ -37,18 +37,20 @@ from agentworld_core.messages import (
 )
 
 AT_ONCE = 8
-"""Blocks or documents that are read at the same time."""
+"""The number of blocks or documents that are downloaded concurrently."""
+# One call of `blocks` downloads no further blocks once it has this many bytes.
 ANSWER_BYTES = 16 * 1024 * 1024
 BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
-"""Bytes of the actions of a block, and of the directory that it may carry."""
+"""The maximum size of a block's batch: its actions, plus a membership directory that it may carry."""
 FOLDER_BYTES = 64 * 1024 * 1024
-"""Most bytes of all directories, of all revocations, and of the newest sealed keys."""
+"""The maximum total size that is read of each of: the membership directories, revocations and key backups."""
 
 
 async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
-    """Returns the hash of the genesis of the one world there, or of the wanted one; InvalidField when that is unclear.
+    """Return the genesis hash of the world in a bucket: ``wanted`` if it is given, or else the only one.
 
-    Several worlds may have had the same name one after the other.
+    A bucket can hold several worlds that had the same name at different times. Raises InvalidField if there are several
+    and ``wanted`` is None, and NotFound if there is no such world.
     """
     found = [name for name in await store.folders() if is_hash(name)]
     if wanted in found or (len(found) == 1 and wanted is None):
@@ -61,7 +63,10 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
 
 
 class BucketSource:
-    """The blocks of the world with this genesis, with ``up_to`` as if those after that height had never been."""
+    """A ``WorldSource`` that reads the world with this genesis hash from a bucket.
+
+    With ``up_to``, ``tip`` and ``blocks`` behave as if the chain ended at that height.
+    """
 
     def __init__(self, store: ObjectStore, genesis_hash: str, *, up_to: int | None = None):
         self._store = store
@@ -70,11 +75,11 @@ class BucketSource:
         self._page: tuple[int, list[Row]] = (0, [])
 
     async def genesis(self) -> Genesis:
-        """Returns the genesis document."""
+        """Return the genesis document."""
         return decode(Genesis, await self.blob(self.genesis_hash, limit=GENESIS_LIMIT), limit=GENESIS_LIMIT)
 
     async def tip(self) -> Tip | None:
-        """Returns the newest block of which the bucket has everything."""
+        """Return the latest block that has been uploaded completely, or None if there is none."""
         pages = await self._store.sizes(f"{self.genesis_hash}/blocks")
         if not pages:
             return None
@@ -88,7 +93,10 @@ class BucketSource:
         return Tip(block.height, block_hash_of(block), block.state_root)
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
-        """Returns consecutive blocks from a height on, up to the end of a page; empty behind the last."""
+        """Return up to ``limit`` consecutive blocks from height ``start``, stopping at the end of an index page.
+
+        The result is empty if ``start`` is beyond the latest block.
+        """
         if self._up_to is not None:
             limit = max(0, min(limit, self._up_to - start + 1))
         rows = (await self._rows(start))[(start - 1) % PAGE :][:limit]
@@ -101,7 +109,7 @@ class BucketSource:
         return tuple(found)
 
     async def block(self, block: str | int) -> BlockBundle:
-        """Returns the block of a height or hash."""
+        """Return a block by height or hash. Raise NotFound if the bucket does not have it."""
         text = str(block)
         height = int(text) if text.isdecimal() and len(text) < 20 else 0
         if is_hash(text):
@@ -111,30 +119,33 @@ class BucketSource:
         raise NotFound("the bucket has no such block", field="block", value=block)
 
     async def block_id(self, height: int) -> str | None:
-        """Returns the content id of the block of a height, None behind the last; the block is not read."""
+        """Return the hash of the block at a height from the index alone, or None if it is beyond the latest block."""
         rows = (await self._rows(height))[(height - 1) % PAGE :]
         return rows[0].block if rows else None
 
     async def header(self, height: int) -> WorldBlock:
-        """Returns the block of a height without its actions."""
+        """Return the block at a height without its actions and certificate. Raise NotFound if it does not exist."""
         block_id = await self.block_id(height)
         if block_id is None:
             raise NotFound("the bucket has no such block", field="block", value=height)
         return decode(WorldBlock, await self.blob(block_id, limit=DEFAULT_LIMIT))
 
     async def height_of_action(self, action_id: str) -> int | None:
-        """Always raises NotFound: nobody has noted where actions are."""
+        """Raise NotFound, because a bucket has no index of actions."""
         raise NotFound("a bucket is not searched for actions", field="action_id", value=action_id)
 
     async def directory(self, epoch: int | None = None) -> Directory:
-        """Returns a directory epoch, the latest by default."""
+        """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""
         found = await self.directories()
         if epoch is not None and not 1 <= epoch <= len(found):
             raise NotFound("the bucket has no such epoch", field="epoch", value=epoch)
         return found[-1 if epoch is None else epoch - 1]
 
     async def blob(self, content_hash: str, *, limit: int = MAX_BLOB_BYTES) -> bytes:
-        """Returns the bytes of a content id, checked against it; ``limit`` is the most that one of its kind has."""
+        """Download the blob with a content hash, and verify the hash.
+
+        Raises NotFound if it is missing, TooLarge if it exceeds ``limit`` bytes, and HashMismatch if it is corrupt.
+        """
         check_hash(content_hash, field="hash")
         name = blob_name(content_hash)
         data = await self._store.get(name, limit=limit)
@@ -145,31 +156,34 @@ class BucketSource:
             raise HashMismatch("has other bytes than its name says", field=name, remedy=remedy)
         return data
 
-    # What does not follow from the blocks
+    # Documents that cannot be derived from the blocks.
 
     async def directories(self) -> list[Directory]:
-        """Returns all directories, from that of the genesis on."""
+        """Return all membership directories in epoch order, starting with the one in the genesis."""
         signed = await self._documents("directories")
         return [(await self.genesis()).directory, *(decode(Directory, data) for data in signed.values())]
 
     async def revocations(self) -> Revocations:
-        """Returns the revocations that nodes have known."""
+        """Return the key revocations that nodes have uploaded, sorted by key id."""
         found = [decode(Revocation, data) for data in (await self._documents("revocations")).values()]
         return Revocations((await self.genesis()).world_id, tuple(sorted(found, key=lambda item: item.key_id)))
 
     async def sealed_keys(self) -> Sequence[bytes]:
-        """Returns the encrypted copies of the keys of the world, the newest first."""
+        """Return the encrypted key backups, newest first. Older ones beyond a size limit are omitted."""
         return list(reversed((await self._documents("keys")).values()))
 
     async def _documents(self, folder: str) -> dict[str, bytes]:
-        """Returns the documents of a folder by name, the newest last."""
+        """Download the objects under one of the world's prefixes, and return them by name, oldest first.
+
+        If their total size exceeds the limit, the oldest key backups are omitted, and any other prefix raises TooLarge.
+        """
         names = list(await self._store.sizes(f"{self.genesis_hash}/{folder}"))
         found, size = dict[str, bytes](), 0
         for end in range(len(names), 0, -AT_ONCE):
             some = names[max(0, end - AT_ONCE) : end]
             answers = await asyncio.gather(*(self._store.get(name, limit=DEFAULT_LIMIT) for name in some))
             size += sum(len(data or b"") for data in answers)
-            if size > FOLDER_BYTES and folder == "keys":  # there may be any number of older copies
+            if size > FOLDER_BYTES and folder == "keys":  # old key backups accumulate without limit
                 break
             if size > FOLDER_BYTES:
                 raise TooLarge(f"has more than {FOLDER_BYTES} bytes", field=folder, remedy=OTHER_OBJECTS)
@@ -177,14 +191,17 @@ class BucketSource:
         return dict(sorted(found.items()))
 
     async def _rows(self, height: int) -> list[Row]:
-        """Returns the rows of the page with a height; one that is not full is read again each time."""
+        """Return the rows of the index page that contains ``height``.
+
+        Only a full page is reused, as others can grow.
+        """
         first, name = first_on_page(height), page_name(self.genesis_hash, height)
         if self._page[0] != first or len(self._page[1]) < PAGE:
             self._page = first, read_page(await self._store.get(name, limit=PAGE * ROW_BYTES), name)
         return self._page[1]
 
     async def _bundle(self, row: Row) -> tuple[BlockBundle, int]:
-        """Returns a block with its batch and a certificate, and how long they are together."""
+        """Download a block with its batch and certificate, and return the bundle and its size in bytes."""
         encoded, certificate = await asyncio.gather(
             self.blob(row.block, limit=DEFAULT_LIMIT), self.blob(row.certificate, limit=DEFAULT_LIMIT)
         )
