@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_client.bucket.object_store import in_folder, opened
+from agentworld_client.bucket.object_store import open_store, secrets_from_directory
 from agentworld_core.errors import NotAvailable
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import block_hash_of
@@ -66,19 +66,19 @@ async def check_keys(port: int, folder: Path, blob_id: str) -> None:
         bucket="worlds", endpoint=f"http://127.0.0.1:{port}", prefix="games", secret_ref=SecretName(name="s3")
     )
     secrets = folder / "world" / "secrets"
-    with opened(spec, in_folder(secrets), "aurora") as bucket:
+    with open_store(spec, secrets_from_directory(secrets), "aurora") as bucket:
         assert await bucket.get(f"{blob_id[:2]}/{blob_id}")
     wrong = folder / "wrong"
     await asyncio.to_thread(shutil.copytree, secrets, wrong)
     (wrong / "s3_secretAccessKey").write_text("another")
     with (
         pytest.raises(NotAvailable, match=r"refuses the key \(403 SignatureDoesNotMatch\)"),
-        opened(spec, in_folder(wrong), "aurora") as bucket,
+        open_store(spec, secrets_from_directory(wrong), "aurora") as bucket,
     ):
         await bucket.sizes("ab")
     missing = dataclasses.replace(spec, bucket="nowhere")
     with (
         pytest.raises(NotAvailable, match=r"does not exist \(404 NoSuchBucket\)"),
-        opened(missing, in_folder(secrets), "aurora") as bucket,
+        open_store(missing, secrets_from_directory(secrets), "aurora") as bucket,
     ):
         await bucket.sizes("ab")

@@ -10,7 +10,7 @@ from typing import Any
 import pyrage
 import yaml
 
-from agentworld_client.bucket.layout import PAGE
+from agentworld_client.bucket.layout import PAGE_ROWS
 from agentworld_node.supervisor.processes import free_port
 from tests.integration.buckets import SECRET, object_store, serving
 from tests.integration.worlds import LocalWorld, agents, moves, registrations, run_cli, until, verify, world
@@ -31,7 +31,7 @@ async def wait_until_pruned(local: LocalWorld, *node_ids: str) -> None:
         for node_id in node_ids:
             async with local.client(node_id) as client:
                 status = await client.status()
-            if status["first_height"] != PAGE + 1 or status["storage"]["missing"]:
+            if status["first_height"] != PAGE_ROWS + 1 or status["storage"]["missing"]:
                 return False
         return True
 
@@ -54,7 +54,7 @@ async def test_a_pruned_world_keeps_its_history(tmp_path: Path) -> None:
             await local.up()
             async with local.client() as client:
                 receipt, *_ = await client.submit(registrations(actors), wait=True)
-                while receipt["height"] <= PAGE + SNAPSHOT_INTERVAL:
+                while receipt["height"] <= PAGE_ROWS + SNAPSHOT_INTERVAL:
                     (receipt,) = await client.submit(moves(actors, 1), wait=True)
             await wait_until_pruned(local, "aurora-0")
             await local.kill()
@@ -81,7 +81,7 @@ async def test_a_pruned_world_keeps_its_history(tmp_path: Path) -> None:
 async def check_commands(local: LocalWorld, folder: Path, height: int) -> None:
     """Read the whole history through the gateway, which has neither the old blocks nor access to the bucket."""
     async with local.client(GATEWAY) as client:
-        assert (await client.status())["first_height"] > PAGE
+        assert (await client.status())["first_height"] > PAGE_ROWS
         url = client.url
     status, text = await get(url, f"/v1/events?from=1&to={height}")
     assert (status, text.count("event: block")) == (200, height)

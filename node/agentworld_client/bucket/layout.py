@@ -22,7 +22,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import HASH_PATTERN
 
-PAGE = 256
+PAGE_ROWS = 256
 _ROW = re.compile(rf"({HASH_PATTERN}) ({HASH_PATTERN})\n".encode())
 ROW_BYTES = 130
 
@@ -40,13 +40,15 @@ def blob_name(blob_id: str) -> str:
     return f"{blob_id[:2]}/{blob_id}"
 
 
-NOT_WHOLE = "take back its last version, if the bucket keeps them; else keep a copy elsewhere before you remove it"
+DAMAGED_OBJECT_REMEDY = (
+    "take back its last version, if the bucket keeps them; else keep a copy elsewhere before you remove it"
+)
 """The remedy for a damaged object. It is cautious, because the nodes that could recreate the object may be gone."""
 
 
 def first_on_page(height: int) -> int:
     """Return the first height of the index page that contains ``height``."""
-    return height - (height - 1) % PAGE
+    return height - (height - 1) % PAGE_ROWS
 
 
 def page_name(genesis_hash: str, height: int) -> str:
@@ -69,7 +71,7 @@ def read_page(data: bytes | None, name: str) -> list[Row]:
 
     Raises InvalidField, which reports the object ``name``, if the page is malformed.
     """
-    rows = [Row(*(part.decode() for part in found.groups())) for found in _ROW.finditer(data or b"")]
-    if len(rows) * ROW_BYTES != len(data or b"") or len(rows) > PAGE:
-        raise InvalidField("is no list of blocks", field=name, remedy=NOT_WHOLE)
+    rows = [Row(*(part.decode() for part in match.groups())) for match in _ROW.finditer(data or b"")]
+    if len(rows) * ROW_BYTES != len(data or b"") or len(rows) > PAGE_ROWS:
+        raise InvalidField("is no list of blocks", field=name, remedy=DAMAGED_OBJECT_REMEDY)
     return rows

@@ -17,7 +17,7 @@ from agentworld_core.manifests.world_spec import ObjectStoreSpec
 if TYPE_CHECKING:
     from obstore.store import S3Credential, S3Store
 
-TROUBLES = (
+ERROR_PATTERNS = (
     (
         r"^no key|\[Errno",
         "gets no key",
@@ -57,13 +57,13 @@ The error text itself is never shown, because servers echo parts of the access k
 """
 
 
-PART_BYTES = 1024 * 1024
-MAX_LISTED = 1_000_000
+READ_CHUNK_BYTES = 1024 * 1024
+MAX_LISTED_OBJECTS = 1_000_000
 """The maximum number of objects in one listing. Each takes a few hundred bytes of memory."""
-OTHER_OBJECTS = "remove from the bucket what no node has put there"
+FOREIGN_OBJECTS_REMEDY = "remove from the bucket what no node has put there"
 
 
-class ChecksumWanted(NotAvailable):
+class ChecksumRequired(NotAvailable):
     """The bucket accepts only uploads with a checksum, as buckets with Object Lock do.
 
     Checksums are not sent by default, because some other stores reject them.
@@ -85,20 +85,20 @@ class ObjectStore:
         Raises TooLarge for an object of more than ``limit`` bytes, without downloading all of it.
         """
         try:
-            found = await self._store.get_async(name)
+            response = await self._store.get_async(name)
         except FileNotFoundError:
             return None
-        size, parts, left = found.meta["size"], list[bytes](), limit
+        size, parts, bytes_left = response.meta["size"], list[bytes](), limit
         if size > limit:
             raise _too_large(name, limit)
         if size:
-            async for part in found.stream(min_chunk_size=PART_BYTES):
+            async for part in response.stream(min_chunk_size=READ_CHUNK_BYTES):
                 # A server may send more bytes than the size that it announced.
-                left -= len(part)
-                if left < 0:
+                bytes_left -= len(part)
+                if bytes_left < 0:
                     raise _too_large(name, limit)
                 parts.append(bytes(part))
-                if limit - left >= size:
+                if limit - bytes_left >= size:
                     break
         return b"".join(parts)
 
@@ -118,12 +118,14 @@ class ObjectStore:
 
         Raises TooLarge if there are more than a million.
         """
-        found = dict[str, int]()
-        async for part in self._store.list(folder):
-            found |= {item["path"]: item["size"] for item in part}
-            if len(found) > MAX_LISTED:
-                raise TooLarge(f"has more than {MAX_LISTED} objects", field=folder, remedy=OTHER_OBJECTS)
-        return dict(sorted(found.items()))
+        sizes = dict[str, int]()
+        async for page in self._store.list(folder):
+            sizes |= {item["path"]: item["size"] for item in page}
+            if len(sizes) > MAX_LISTED_OBJECTS:
+                raise TooLarge(
+                    f"has more than {MAX_LISTED_OBJECTS} objects", field=folder, remedy=FOREIGN_OBJECTS_REMEDY
+                )
+        return dict(sorted(sizes.items()))
 
     async def folders(self) -> list[str]:
         """Return the sorted top-level prefixes ("folders") below the world's prefix."""
@@ -131,20 +133,22 @@ class ObjectStore:
 
 
 def _too_large(name: str, limit: int) -> TooLarge:
-    return TooLarge(f"is larger than the {limit} bytes that such an object has", field=name, remedy=OTHER_OBJECTS)
+    return TooLarge(
+        f"is larger than the {limit} bytes that such an object has", field=name, remedy=FOREIGN_OBJECTS_REMEDY
+    )
 
 
 Secrets = Callable[[SecretEntry], bytes]
 """A function that returns the current value of a Secret entry, or raises OSError or ValueError."""
 
 
-def in_folder(folder: Path) -> Secrets:
+def secrets_from_directory(folder: Path) -> Secrets:
     """Return a function that reads Secret entries from a directory with one file per entry, as nodes have them."""
     return lambda entry: (folder / entry.file_name).read_bytes()
 
 
 @contextlib.contextmanager
-def opened(
+def open_store(
     spec: ObjectStoreSpec,
     secrets: Secrets,
     world_id: str,
@@ -169,8 +173,8 @@ def opened(
             key_id, key = (secrets(entry).decode(errors="replace").strip() for entry in spec.secrets)
             # The library refreshes credentials that expire within five minutes. This expiry therefore makes it read
             # them again, and pick up a rotated key.
-            soon = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)
-            return {"access_key_id": key_id, "secret_access_key": key, "expires_at": soon}
+            expires_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=5)
+            return {"access_key_id": key_id, "secret_access_key": key, "expires_at": expires_at}
 
         credential()  # report a missing key before any request is sent
         store = S3Store(
@@ -199,8 +203,8 @@ def explained_errors(
         yield
     except (BaseError, OSError, ValueError) as error:
         text = str(error)
-        says, remedy = next((says, remedy) for pattern, says, remedy in TROUBLES if re.search(pattern, text))
+        cause, remedy = next((cause, remedy) for pattern, cause, remedy in ERROR_PATTERNS if re.search(pattern, text))
         codes = " ".join(dict.fromkeys(re.findall(r"(?<=status code: )\d+|(?<=<Code>)\w{1,64}", text)))
-        says = f"the bucket {spec.bucket} at {spec.url} {says}" + (f" ({codes})" if codes else "")
-        kind = ChecksumWanted if "Content-MD5" in text and not checksums else NotAvailable
-        raise kind(says, field=field, remedy=remedy.replace("{region}", spec.signing_region)) from None
+        cause = f"the bucket {spec.bucket} at {spec.url} {cause}" + (f" ({codes})" if codes else "")
+        error_type = ChecksumRequired if "Content-MD5" in text and not checksums else NotAvailable
+        raise error_type(cause, field=field, remedy=remedy.replace("{region}", spec.signing_region)) from None

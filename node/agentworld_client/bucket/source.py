@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Sequence
 
 from agentworld_client.bucket.layout import (
-    NOT_WHOLE,
-    PAGE,
+    DAMAGED_OBJECT_REMEDY,
+    PAGE_ROWS,
     ROW_BYTES,
     Row,
     blob_name,
@@ -15,7 +15,7 @@ from agentworld_client.bucket.layout import (
     page_name,
     read_page,
 )
-from agentworld_client.bucket.object_store import OTHER_OBJECTS, ObjectStore
+from agentworld_client.bucket.object_store import FOREIGN_OBJECTS_REMEDY, ObjectStore
 from agentworld_client.source import Tip
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT, decode
@@ -39,10 +39,10 @@ from agentworld_core.messages import (
 AT_ONCE = 8
 """The number of blocks or documents that are downloaded concurrently."""
 # One call of `blocks` downloads no further blocks once it has this many bytes.
-ANSWER_BYTES = 16 * 1024 * 1024
+MAX_RESULT_BYTES = 16 * 1024 * 1024
 BATCH_LIMIT = MAX_BATCH_BYTES + DEFAULT_LIMIT
 """The maximum size of a block's batch: its actions, plus a membership directory that it may carry."""
-FOLDER_BYTES = 64 * 1024 * 1024
+MAX_DOCUMENTS_BYTES = 64 * 1024 * 1024
 """The maximum total size that is read of each of: the membership directories, revocations and key backups."""
 
 
@@ -52,12 +52,12 @@ async def find_genesis(store: ObjectStore, wanted: str | None = None) -> str:
     A bucket can hold several worlds that had the same name at different times. Raises InvalidField if there are several
     and ``wanted`` is None, and NotFound if there is no such world.
     """
-    found = [name for name in await store.folders() if is_hash(name)]
-    if wanted in found or (len(found) == 1 and wanted is None):
-        return wanted or found[0]
-    if len(found) > 1 and wanted is None:
-        says = f"there are {len(found)} worlds of this name in the bucket"
-        raise InvalidField(says, field="--genesis-hash", remedy=f"say which: {', '.join(found)}")
+    hashes = [name for name in await store.folders() if is_hash(name)]
+    if wanted in hashes or (len(hashes) == 1 and wanted is None):
+        return wanted or hashes[0]
+    if len(hashes) > 1 and wanted is None:
+        message = f"there are {len(hashes)} worlds of this name in the bucket"
+        raise InvalidField(message, field="--genesis-hash", remedy=f"say which: {', '.join(hashes)}")
     remedy = "correct the name of the bucket, the prefix or the world"
     raise NotFound("there is no such world in the bucket", field="bucket", value=wanted, remedy=remedy)
 
@@ -86,7 +86,7 @@ class BucketSource:
         self._page = (0, [])
         rows = await self._rows(int(max(pages).rpartition("/")[2]))
         if not rows:
-            raise InvalidField("is an empty list of blocks", field=max(pages), remedy=NOT_WHOLE)
+            raise InvalidField("is an empty list of blocks", field=max(pages), remedy=DAMAGED_OBJECT_REMEDY)
         block = decode(WorldBlock, await self.blob(rows[-1].block, limit=DEFAULT_LIMIT))
         if self._up_to is not None and block.height > self._up_to:
             block = await self.header(self._up_to)
@@ -99,14 +99,14 @@ class BucketSource:
         """
         if self._up_to is not None:
             limit = max(0, min(limit, self._up_to - start + 1))
-        rows = (await self._rows(start))[(start - 1) % PAGE :][:limit]
-        found, size = list[BlockBundle](), 0
-        while rows and size < ANSWER_BYTES:
-            some = await asyncio.gather(*map(self._bundle, rows[:AT_ONCE]))
-            found += [bundle for bundle, _ in some]
-            size += sum(length for _, length in some)
+        rows = (await self._rows(start))[(start - 1) % PAGE_ROWS :][:limit]
+        bundles, size = list[BlockBundle](), 0
+        while rows and size < MAX_RESULT_BYTES:
+            results = await asyncio.gather(*map(self._bundle, rows[:AT_ONCE]))
+            bundles += [bundle for bundle, _ in results]
+            size += sum(length for _, length in results)
             rows = rows[AT_ONCE:]
-        return tuple(found)
+        return tuple(bundles)
 
     async def block(self, block: str | int) -> BlockBundle:
         """Return a block by height or hash. Raise NotFound if the bucket does not have it."""
@@ -120,7 +120,7 @@ class BucketSource:
 
     async def block_id(self, height: int) -> str | None:
         """Return the hash of the block at a height from the index alone, or None if it is beyond the latest block."""
-        rows = (await self._rows(height))[(height - 1) % PAGE :]
+        rows = (await self._rows(height))[(height - 1) % PAGE_ROWS :]
         return rows[0].block if rows else None
 
     async def header(self, height: int) -> WorldBlock:
@@ -136,10 +136,10 @@ class BucketSource:
 
     async def directory(self, epoch: int | None = None) -> Directory:
         """Return the membership directory of an epoch, by default the latest. Raise NotFound for an unknown epoch."""
-        found = await self.directories()
-        if epoch is not None and not 1 <= epoch <= len(found):
+        directories = await self.directories()
+        if epoch is not None and not 1 <= epoch <= len(directories):
             raise NotFound("the bucket has no such epoch", field="epoch", value=epoch)
-        return found[-1 if epoch is None else epoch - 1]
+        return directories[-1 if epoch is None else epoch - 1]
 
     async def blob(self, content_hash: str, *, limit: int = MAX_BLOB_BYTES) -> bytes:
         """Download the blob with a content hash, and verify the hash.
@@ -165,8 +165,8 @@ class BucketSource:
 
     async def revocations(self) -> Revocations:
         """Return the key revocations that nodes have uploaded, sorted by key id."""
-        found = [decode(Revocation, data) for data in (await self._documents("revocations")).values()]
-        return Revocations((await self.genesis()).world_id, tuple(sorted(found, key=lambda item: item.key_id)))
+        revocations = [decode(Revocation, data) for data in (await self._documents("revocations")).values()]
+        return Revocations((await self.genesis()).world_id, tuple(sorted(revocations, key=lambda item: item.key_id)))
 
     async def sealed_keys(self) -> Sequence[bytes]:
         """Return the encrypted key backups, newest first. Older ones beyond a size limit are omitted."""
@@ -178,17 +178,19 @@ class BucketSource:
         If their total size exceeds the limit, the oldest key backups are omitted, and any other prefix raises TooLarge.
         """
         names = list(await self._store.sizes(f"{self.genesis_hash}/{folder}"))
-        found, size = dict[str, bytes](), 0
+        documents, size = dict[str, bytes](), 0
         for end in range(len(names), 0, -AT_ONCE):
-            some = names[max(0, end - AT_ONCE) : end]
-            answers = await asyncio.gather(*(self._store.get(name, limit=DEFAULT_LIMIT) for name in some))
-            size += sum(len(data or b"") for data in answers)
-            if size > FOLDER_BYTES and folder == "keys":  # old key backups accumulate without limit
+            batch = names[max(0, end - AT_ONCE) : end]
+            contents = await asyncio.gather(*(self._store.get(name, limit=DEFAULT_LIMIT) for name in batch))
+            size += sum(len(data or b"") for data in contents)
+            if size > MAX_DOCUMENTS_BYTES and folder == "keys":  # old key backups accumulate without limit
                 break
-            if size > FOLDER_BYTES:
-                raise TooLarge(f"has more than {FOLDER_BYTES} bytes", field=folder, remedy=OTHER_OBJECTS)
-            found |= {name: data for name, data in zip(some, answers, strict=True) if data is not None}
-        return dict(sorted(found.items()))
+            if size > MAX_DOCUMENTS_BYTES:
+                raise TooLarge(
+                    f"has more than {MAX_DOCUMENTS_BYTES} bytes", field=folder, remedy=FOREIGN_OBJECTS_REMEDY
+                )
+            documents |= {name: data for name, data in zip(batch, contents, strict=True) if data is not None}
+        return dict(sorted(documents.items()))
 
     async def _rows(self, height: int) -> list[Row]:
         """Return the rows of the index page that contains ``height``.
@@ -196,8 +198,8 @@ class BucketSource:
         Only a full page is reused, as others can grow.
         """
         first, name = first_on_page(height), page_name(self.genesis_hash, height)
-        if self._page[0] != first or len(self._page[1]) < PAGE:
-            self._page = first, read_page(await self._store.get(name, limit=PAGE * ROW_BYTES), name)
+        if self._page[0] != first or len(self._page[1]) < PAGE_ROWS:
+            self._page = first, read_page(await self._store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
         return self._page[1]
 
     async def _bundle(self, row: Row) -> tuple[BlockBundle, int]:

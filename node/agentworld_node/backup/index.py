@@ -8,7 +8,7 @@ import dataclasses
 import random
 from collections.abc import Iterator, Mapping, Sequence
 
-from agentworld_client.bucket.layout import PAGE, ROW_BYTES, Row, encode_page, first_on_page, page_name, read_page
+from agentworld_client.bucket.layout import PAGE_ROWS, ROW_BYTES, Row, encode_page, first_on_page, page_name, read_page
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -41,8 +41,8 @@ class BucketIndex:
         """Finds out how far the bucket is; raises OtherHistory when its blocks are not those of this node."""
         genesis_hash, full = self.ledger.genesis_hash, 0
         pages = await self.store.sizes(f"{genesis_hash}/blocks")
-        while (size := pages.get(page_name(genesis_hash, full + 1), 0)) == PAGE * ROW_BYTES:
-            full += PAGE
+        while (size := pages.get(page_name(genesis_hash, full + 1), 0)) == PAGE_ROWS * ROW_BYTES:
+            full += PAGE_ROWS
         self.tip = full + size // ROW_BYTES
         self.height = min(self.tip, self.ledger.height)
         if self.height:
@@ -60,8 +60,8 @@ class BucketIndex:
             first = first_on_page(self.height + 1)
             there, ours = await self._page(first, newest)
             listed = first + len(there) - 1
-            if listed >= min(first + PAGE - 1, newest):
-                self.height = min(first + PAGE - 1, newest)
+            if listed >= min(first + PAGE_ROWS - 1, newest):
+                self.height = min(first + PAGE_ROWS - 1, newest)
             elif listed + 1 in ours:
                 rows = [*there, *(row for height, row in ours.items() if height > listed)]
                 await self.store.put(page_name(self.ledger.genesis_hash, first), encode_page(rows))
@@ -81,8 +81,8 @@ class BucketIndex:
     async def _page(self, height: int, newest: int) -> tuple[Sequence[Row], Mapping[int, Row]]:
         """Returns the page with a height as it is there, and by height what this node has of it up to the newest."""
         first, name = first_on_page(height), page_name(self.ledger.genesis_hash, height)
-        there = read_page(await self.store.get(name, limit=PAGE * ROW_BYTES), name)
-        ours = await asyncio.to_thread(self._rows, first, min(first + PAGE - 1, newest))
+        there = read_page(await self.store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
+        ours = await asyncio.to_thread(self._rows, first, min(first + PAGE_ROWS - 1, newest))
         for number, row in enumerate(there, first):
             if number in ours and ours[number].block != row.block:
                 says = f"the bucket has other blocks of this world, from height {number} on"

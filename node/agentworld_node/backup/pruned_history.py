@@ -13,7 +13,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Sequence
 
-from agentworld_client.bucket.object_store import explained_errors, opened
+from agentworld_client.bucket.object_store import explained_errors, open_store
 from agentworld_client.bucket.source import AT_ONCE, BucketSource
 from agentworld_core.blob_protocol import DATA_BYTES
 from agentworld_core.bounded_dict import BoundedDict
@@ -190,7 +190,7 @@ class PrunedHistory:
 
     def _source_for(self, spec: ObjectStoreSpec) -> BucketSource:
         if self._source is None or self._source[0] != spec:
-            with opened(spec, self.bucket.secrets, self.ledger.genesis.world_id) as store:
+            with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id) as store:
                 self._source = spec, BucketSource(store, self.ledger.genesis_hash)
         return self._source[1]
 

@@ -22,7 +22,7 @@ import time
 from collections.abc import Sequence
 
 from agentworld_client.bucket.layout import (
-    PAGE,
+    PAGE_ROWS,
     ROW_BYTES,
     Row,
     blob_name,
@@ -32,7 +32,7 @@ from agentworld_client.bucket.layout import (
     read_page,
     verified_page_name,
 )
-from agentworld_client.bucket.object_store import ChecksumWanted, ObjectStore, opened
+from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.codec import DEFAULT_LIMIT, decode
 from agentworld_core.dataclass import dataclass
@@ -112,7 +112,7 @@ class Pruner:
     async def _run_once(self) -> None:
         try:
             await self._check_and_prune()
-        except ChecksumWanted:
+        except ChecksumRequired:
             self.bucket.wants_checksums = self.bucket.spec()  # the next attempt sends them
         except AgentWorldError as error:
             if self.ledger.failure is not None:
@@ -126,7 +126,7 @@ class Pruner:
     async def _check_and_prune(self) -> None:
         spec = self.pruned.required_spec()
         checksums = spec == self.bucket.wants_checksums
-        with opened(spec, self.bucket.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
+        with open_store(spec, self.bucket.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
             while True:
                 try:
                     async with asyncio.timeout(CHECK_TIMEOUT_SECONDS):
@@ -143,8 +143,8 @@ class Pruner:
                 await self._verify_page(store, first)
                 if self.bucket.spec() != spec or self._next_page() != first or self.pruned.damage:
                     return  # the World or the bucket has changed while we were reading
-                await self.ledger.retention.prune_through(first + PAGE - 1)
-                log.info("pruned the blocks up to %d, which are verified in the bucket", first + PAGE - 1)
+                await self.ledger.retention.prune_through(first + PAGE_ROWS - 1)
+                log.info("pruned the blocks up to %d, which are verified in the bucket", first + PAGE_ROWS - 1)
 
     def _next_page(self) -> int | None:
         """Return the first height of the page that can be pruned now, or None."""
@@ -153,7 +153,7 @@ class Pruner:
         first = first_on_page(self.ledger.first_height)
         # The node restarts from its snapshots, and the uploader appends to the last block that it has uploaded.
         must_keep = min(self.ledger.retention.oldest_snapshot, self.bucket.uploaded_height)
-        return first if first + PAGE <= must_keep else None
+        return first if first + PAGE_ROWS <= must_keep else None
 
     # Blocks that are already pruned
 
@@ -162,14 +162,14 @@ class Pruner:
         if self._lacks_history():
             last_missing = self.ledger.first_height - 1
             # Pages are verified in order, so a binary search finds the last one.
-            low, high = self.pruned.height // PAGE, -(-last_missing // PAGE)
+            low, high = self.pruned.height // PAGE_ROWS, -(-last_missing // PAGE_ROWS)
             while low < high:
                 middle = (low + high + 1) // 2
-                if await self._verified_rows(store, middle * PAGE):
+                if await self._verified_rows(store, middle * PAGE_ROWS):
                     low = middle
                 else:
                     high = middle - 1
-            if (height := min(low * PAGE, last_missing)) > self.pruned.height:
+            if (height := min(low * PAGE_ROWS, last_missing)) > self.pruned.height:
                 await self.ledger.retention.mark_archived(height)
         # A node without blocks may still start at a snapshot, and must then look again before it fetches history.
         self._has_checked = self.ledger.first_height > 1
@@ -202,13 +202,13 @@ class Pruner:
         name = page_name(self.ledger.genesis_hash, height)
         listed = await _read_rows(store, name)
         # Nodes may list different certificates for a block. We replace a full page only if it has failed a read.
-        if listed != verified and (len(listed) < PAGE or height in self.pruned.damage):
+        if listed != verified and (len(listed) < PAGE_ROWS or height in self.pruned.damage):
             log.warning("restoring the block index %s from its verified copy", name)
             await _ensure_object(store, name, encode_page(verified))
 
     async def _verified_rows(self, store: ObjectStore, height: int) -> Sequence[Row]:
         rows = await _read_rows(store, verified_page_name(self.ledger.genesis_hash, height))
-        return rows if len(rows) == PAGE else ()
+        return rows if len(rows) == PAGE_ROWS else ()
 
     # Blocks that are about to be pruned
 
@@ -222,8 +222,8 @@ class Pruner:
         if first + len(rows) != self.ledger.first_height:
             raise BucketUnavailable(f"the verified page at height {first} is gone", field=FIELD, remedy=RESTORE_OBJECTS)
         listed_by_height = dict(enumerate(listed, first))
-        while len(rows) < PAGE:
-            heights = range(first + len(rows), first + min(len(rows) + CONCURRENT_BLOCKS, PAGE))
+        while len(rows) < PAGE_ROWS:
+            heights = range(first + len(rows), first + min(len(rows) + CONCURRENT_BLOCKS, PAGE_ROWS))
             checks = (self._verify_block(store, height, listed_by_height.get(height)) for height in heights)
             for result in await asyncio.gather(*checks, return_exceptions=True):
                 if isinstance(result, BaseException):
@@ -266,7 +266,7 @@ class Pruner:
 async def _read_rows(store: ObjectStore, name: str) -> list[Row]:
     """Return the rows of an index page; a missing or corrupt page has none."""
     try:
-        return read_page(await store.get(name, limit=PAGE * ROW_BYTES), name)
+        return read_page(await store.get(name, limit=PAGE_ROWS * ROW_BYTES), name)
     except (InvalidField, TooLarge) as error:
         log.warning("ignoring a corrupt page of the block index: %s", error)
         return []

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from agentworld_client.bucket.object_store import Secrets, in_folder, opened
+from agentworld_client.bucket.object_store import Secrets, open_store, secrets_from_directory
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.blob_protocol import DATA_BYTES
 from agentworld_core.dataclass import dataclass
@@ -49,7 +49,7 @@ class BucketReader:
     @property
     def secrets(self) -> Secrets:
         """What opens it."""
-        return in_folder(Path(self.settings.content.secrets_folder))
+        return secrets_from_directory(Path(self.settings.content.secrets_folder))
 
     @property
     def is_silent(self) -> bool:
@@ -77,7 +77,7 @@ class BucketReader:
         if spec is None or self.is_silent:
             return None
         try:
-            with opened(spec, self.secrets, self.ledger.genesis.world_id, field=self.field) as store:
+            with open_store(spec, self.secrets, self.ledger.genesis.world_id, field=self.field) as store:
                 answer = await question(BucketSource(store, self.ledger.genesis_hash, up_to=self.named().height))
         except AgentWorldError as error:
             if self.ledger.failure is not None:

@@ -11,8 +11,8 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
-from agentworld_client.bucket.layout import PAGE, blob_name, first_on_page
-from agentworld_client.bucket.object_store import ChecksumWanted, ObjectStore, opened
+from agentworld_client.bucket.layout import PAGE_ROWS, blob_name, first_on_page
+from agentworld_client.bucket.object_store import ChecksumRequired, ObjectStore, open_store
 from agentworld_client.bucket.source import BucketSource
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.dataclass import dataclass
@@ -102,7 +102,7 @@ class Bucket(BucketReader):
                 if spec is not None:
                     await self._fill(spec)
                 self.problem = ""
-            except ChecksumWanted:
+            except ChecksumRequired:
                 self.wants_checksums = spec
                 continue
             except AgentWorldError as error:
@@ -158,7 +158,7 @@ class Bucket(BucketReader):
     @contextlib.contextmanager
     def _open(self, spec: ObjectStoreSpec) -> Iterator[BucketIndex]:
         checksums = spec == self.wants_checksums
-        with opened(spec, self.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
+        with open_store(spec, self.secrets, self.ledger.genesis.world_id, checksums=checksums) as store:
             yield BucketIndex(ledger=self.ledger, store=store, settings=self.settings)
 
     async def _fill(self, spec: ObjectStoreSpec) -> None:
@@ -194,7 +194,7 @@ class Bucket(BucketReader):
         if not index.can_grow:
             await index.begin()  # other nodes may have gone on
         if index.height < newest and index.can_grow:
-            last = min(first_on_page(index.height + 1) + PAGE - 1, newest)
+            last = min(first_on_page(index.height + 1) + PAGE_ROWS - 1, newest)
             await self._put(index.store, await asyncio.to_thread(self._blobs_of, index.height + 1, last))
             await index.note(last)
             if index.height >= newest and not self.pruning_problem:

@@ -16,7 +16,7 @@ from urllib.parse import unquote, urlsplit
 from rich.text import Text
 
 from agentworld_client.audit.verifier import VerificationReport
-from agentworld_client.bucket.object_store import opened
+from agentworld_client.bucket.object_store import open_store
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -120,7 +120,7 @@ async def open_bucket(
     """Yields the blocks of a world in a bucket, and where that is; its key is in a Secret among these manifests."""
     store, world_id = _place(bucket, region) if bucket else _named(documents)
     secret, credentials = _credentials(documents)
-    with opened(store, lambda entry: credentials[entry.key], world_id) as objects:
+    with open_store(store, lambda entry: credentials[entry.key], world_id) as objects:
         found = await find_genesis(objects, genesis_hash)
         if genesis_hash is None:
             says = "whoever writes to the bucket may have put another world there: compare the hash of its genesis,"

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 
-from agentworld_client.bucket.object_store import ObjectStore, opened
+from agentworld_client.bucket.object_store import ObjectStore, open_store
 from agentworld_client.bucket.source import BucketSource, find_genesis
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_control.restore.rekey import prepare_restore_keys
@@ -135,7 +135,7 @@ class _RestorePointSearch:
         return RestoreHandoff(genesis=genesis, kept=kept, revocations=revocations, height=copy.height, renewal=renewal)
 
     def _open(self, place: ObjectStoreSpec, field: str) -> AbstractContextManager[ObjectStore]:
-        return opened(place, self.secrets.__getitem__, self.world.spec.world_id, field=field)
+        return open_store(place, self.secrets.__getitem__, self.world.spec.world_id, field=field)
 
 
 async def _boundary_block_ids(source: BucketSource, height: int) -> dict[int, str | None]:
@@ -198,7 +198,7 @@ async def read_bucket_height(kube: KubernetesApi, world: World, genesis_hash: st
         async with asyncio.timeout(HEIGHT_TIMEOUT_SECONDS):
             secret = await kube.get("Secret", world.metadata.namespace, own.secret_ref.name)
             entries = {} if secret is None else data_of(secret)
-            with opened(own, lambda entry: entries[entry.key], world.spec.world_id) as store:
+            with open_store(own, lambda entry: entries[entry.key], world.spec.world_id) as store:
                 tip = await BucketSource(store, genesis_hash).tip()
     except (AgentWorldError, KeyError, TimeoutError) as error:
         # Nodes may reach buckets that we do not.

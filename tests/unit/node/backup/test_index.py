@@ -169,7 +169,7 @@ async def test_what_is_too_large_for_its_kind_is_not_read(store: ObjectStore) ->
 
 @pytest.mark.slow
 async def test_many_documents_are_not_all_read(store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bucket_source, "FOLDER_BYTES", 1000)
+    monkeypatch.setattr(bucket_source, "MAX_DOCUMENTS_BYTES", 1000)
     source = BucketSource(store, GENESIS)
     for number in range(20):
         await store.put(f"{GENESIS}/keys/{number:02d}.age", b"%02d" % number + b"x" * 98)

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agentworld_client.bucket.object_store import in_folder, opened
+from agentworld_client.bucket.object_store import open_store, secrets_from_directory
 from agentworld_core.errors import NotAvailable, TooLarge
 from agentworld_core.manifests.delivery_spec import SecretName
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, StorageSpec
@@ -75,7 +75,7 @@ def refusal(status: int, code: str) -> Callable[[], web.Response]:
 
 async def problem(spec: ObjectStoreSpec, secrets: Path) -> str:
     """What is said of a bucket that does not take a blob."""
-    with pytest.raises(NotAvailable) as caught, opened(spec, in_folder(secrets), "aurora") as bucket:
+    with pytest.raises(NotAvailable) as caught, open_store(spec, secrets_from_directory(secrets), "aurora") as bucket:
         await bucket.put("ab/abcd", b"data")
     assert KEY_ID not in str(caught.value)
     assert KEY not in str(caught.value)
@@ -195,7 +195,9 @@ async def test_only_the_manifest_says_where_the_bucket_is_and_with_which_key(
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
     monkeypatch.setenv("AWS_SESSION_TOKEN", "another")
     store.answer = lambda: web.Response(headers={"ETag": "x"})
-    with opened(spec(store.url, prefix="/games//eu/", region="eu-1"), in_folder(secrets), "aurora") as bucket:
+    with open_store(
+        spec(store.url, prefix="/games//eu/", region="eu-1"), secrets_from_directory(secrets), "aurora"
+    ) as bucket:
         await bucket.put("ab/abcd", b"data")
     (put,) = store.requests
     assert (put.method, put.path) == ("PUT", "/worlds/games/eu/aurora/ab/abcd")
@@ -209,7 +211,7 @@ async def test_a_changed_key_is_used_before_the_old_one_is_refused(store: Store,
     key_id = secrets / "s3_accessKeyId"
 
     async def put_until_it_is_gone() -> None:
-        with opened(spec(store.url), in_folder(secrets), "aurora") as bucket:
+        with open_store(spec(store.url), secrets_from_directory(secrets), "aurora") as bucket:
             while True:
                 await bucket.put("ab/abcd", b"data")
                 if "Credential=AKIDCHANGED/" in store.requests[-1].headers["Authorization"]:
@@ -277,7 +279,7 @@ async def test_a_server_that_sends_more_than_it_says_is_cut_off(secrets: Path) -
 
     server = await asyncio.start_server(answer, "127.0.0.1", 0)
     url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    with opened(spec(url), in_folder(secrets), "aurora") as bucket, pytest.raises(TooLarge):
+    with open_store(spec(url), secrets_from_directory(secrets), "aurora") as bucket, pytest.raises(TooLarge):
         await bucket.get("ab/abcd", limit=1000)
     server.close()
     # The client's reset may arrive only after this test. The open socket would then fail a later test with a warning.
