@@ -1,1 +1,1 @@
-"""Language models as agents."""
+"""A Model Context Protocol (MCP) server through which language models act as agents."""

@@ -1,7 +1,7 @@
-"""A world as a language model lives in it: what its agent sees, in short texts that do not grow with the world.
+"""The player view: describe a world to a language model in short texts whose size does not grow with the world.
 
-Whatever comes from the state or from an event goes through ``quoted``. So what agents write stands in quotes on one
-line, and all that stands outside of quotes is said by the world.
+To limit prompt injection, every value from the state or from an event passes through ``quoted``. Text that agents have
+written therefore always appears in quotes on a single line, and all text outside of quotes comes from the world itself.
 """
 
 from __future__ import annotations
@@ -36,28 +36,35 @@ from agentworld_core.world.modules.apply import (
 from agentworld_core.world.state import MAILBOX_EVICTION, AgentCount, RulesRecord, start_positions
 
 NEAR, NEWS, MODULES, ROWS = 3, 3, 4, 8
-"""How many agents, events and modules a look shows, and how many rows a page of a table."""
+"""The numbers of nearby agents, events and modules that ``look`` shows, and of rows that ``read`` shows per page."""
 LINE = 120
-"""Characters for a value, about."""
+"""The approximate number of characters that are shown of one value."""
 MAIL = 1100
-"""Characters for a message, which is so shown whole unless it is full of escapes."""
+"""The number of characters that are shown of a message. A whole message fits, unless it needs many escapes."""
 KEPT = 128
-"""Messages that wait for a model. Half of a mailbox, so that those it has read are still there to be cleared."""
+"""The maximum number of unread messages per agent.
+
+This is half the size of a mailbox, so that the messages that a model has read are still there to be cleared.
+"""
 EVERYBODY = 1_000_000
 
 _SWITCHED = ("module.activated", "module.deactivated", "module.rolled_back")
 _UNTOLD = (*HIDDEN_KINDS, RULE_DECIDED)
 _LIKE_QUOTES = ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
 _UNSEEN = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT", "PATTERN BLANK")
-"""Words in the names of characters that are printable for Python, and show nothing."""
+"""Words in the Unicode names of characters that Python considers printable, although they are invisible."""
 
 
 def quoted(value: Any, room: int = LINE, first: str = "") -> str:
-    """Returns a value like JSON on one line, in about so many characters; of a map the entry ``first`` comes first."""
+    """Format a value as JSON-like text on one line, truncated to about ``room`` characters.
+
+    Strings are quoted and escaped. In a map, the entry with the key ``first`` is listed first, so that truncation does
+    not drop it.
+    """
     if isinstance(value, str):
         text = ""
         for letter in value:
-            if len(text) >= max(room, 64):  # so that ids are whole
+            if len(text) >= max(room, 64):  # never truncate an id
                 return f'"{text}"…'
             text += _escaped(letter)
         return f'"{text}"'
@@ -75,7 +82,7 @@ def quoted(value: Any, room: int = LINE, first: str = "") -> str:
 
 
 def _escaped(letter: str) -> str:
-    """Returns a character so that it cannot end a line or a quote, look as if it did, or begin a tag of a chat."""
+    """Escape a character if it is invisible, could end a line or a quote or appear to, or could start a chat tag."""
     if letter.isascii():
         return r"\u003c" if letter == "<" else r"\u007f" if letter == "\x7f" else json.dumps(letter)[1:-1]
     name = unicodedata.name(letter, "")
@@ -84,12 +91,15 @@ def _escaped(letter: str) -> str:
 
 
 def told(event: Event) -> str:
-    """Returns an event in one line."""
+    """Format an event as one line for a model, with all of its values quoted."""
     return format_event(event.kind, event.payload, lambda name, value: quoted(value, MAIL if name == "body" else LINE))
 
 
 class Watch:
-    """The newest of a world, kept by one stream of events for all agents of a program, who have one client."""
+    """A local view of a world's latest state, shared by the players of one process.
+
+    It loads the state once, and then keeps it current from a single event stream. All agents must use the same client.
+    """
 
     def __init__(self, agents: Sequence[ConnectedAgent]):
         self.client = agents[0].client
@@ -126,7 +136,7 @@ class Watch:
             return False
 
     async def load(self) -> None:
-        """Read the state. ``follow`` may then see events that the state already includes."""
+        """Load the agents, mailboxes and modules. ``follow`` may then see events that this state already includes."""
         self.genesis_hash = genesis_hash(await self.client.genesis())
         self.rules = RulesRecord.from_value(await self.client.value(RulesRecord.KEY) or {"number": 0}).number
         tip = await self.client.tip()
@@ -142,6 +152,7 @@ class Watch:
         await self._read_rules()
 
     async def _read_rules(self) -> None:
+        """Fetch the world's description and the state of each module."""
         description, states = await self.client.description(), {}
         for name, module in description["modules"].items():
             state = await self.client.module_state(name)
@@ -149,7 +160,10 @@ class Watch:
         self.description, self.states = description, states
 
     async def follow(self, changed: Callable[[], Awaitable[None]]) -> None:
-        """Goes on for as long as it is the same world, and says when its rules have ``changed``."""
+        """Apply new blocks to the view indefinitely, and await ``changed`` whenever the active modules change.
+
+        Raises WrongWorld if the gateway starts to serve a different world.
+        """
         async for block in self.client.events(self.height + 1, patience=math.inf):
             actors, events = actors_of(block), [*map(Event.from_json, block["events"])]
             for event in events:
@@ -166,6 +180,7 @@ class Watch:
             self._grown.notify_all()
 
     def _take(self, event: Event, actor: str | None) -> None:
+        """Update the view for one event, and pass the event to the players that it concerns."""
         said = event.payload
         if event.kind in (AGENT_REGISTERED, AGENT_MOVED):
             self._place(said["agent_id"], said)
@@ -184,19 +199,22 @@ class Watch:
                 self.players[name].take(event, actor)
 
     def _place(self, name: str, said: dict[str, Any]) -> None:
+        """Record an agent's position from its state record or an event. Helper agents are hidden, unless they are
+        players.
+        """
         if "helper" in said and name not in self.players:
             self.helpers.add(name)
         if name not in self.helpers:
             self.places[name] = said.get("to") or said["position"]
 
     async def until(self, holds: Callable[[], bool], seconds: float = 5) -> None:
-        """Returns when something holds after a block, or after some seconds."""
+        """Wait until the condition ``holds`` is true, or for at most ``seconds``. It is checked after each block."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds), self._grown:
                 await self._grown.wait_for(holds)
 
     def tables(self) -> dict[str, str]:
-        """Returns by their names what can be read, with what the keys of the state begin with."""
+        """Return the state key prefix of each table that a model can read, by table name."""
         found = {"agents": "agent/", "objects": "object/"}
         for name, module in self.description["modules"].items():
             tables = module["rows"] if isinstance(module.get("rows"), list) else ()
@@ -205,30 +223,32 @@ class Watch:
 
 
 class Player:
-    """What one agent sees and does."""
+    """One agent's view of the world: its unread messages and events, and the texts of ``look``, ``wait`` and
+    ``read``.
+    """
 
     def __init__(self, me: ConnectedAgent, watch: Watch):
         self.me, self._watch = me, watch
         self.is_stirred = False
-        """True when somebody else has done something to it since it looked."""
+        """Whether another agent has done something that concerns this one since its last look."""
         self._mail: dict[int, Event] = {}
         self._heard = self._cleared = 0
-        """Up to which number messages are done with, and up to which they have left the mailbox."""
+        """The sequence numbers up to which messages have been consumed, and have been deleted from the mailbox."""
         self.has_heard, self._tidying = asyncio.Event(), asyncio.Lock()
         self._lost = self._seen = 0
         self._notices = deque[str](maxlen=NEWS)
         self._news, self._caused = deque[Event](maxlen=256), deque[Event](maxlen=256)
 
     def take(self, event: Event, actor: str | None) -> None:
-        """Takes note of an event that concerns it."""
+        """Queue an event that concerns this agent for its next look. ``actor`` is the agent that caused it."""
         said = event.payload
-        if event.kind == AGENT_LEFT and said["agent_id"] == self.me.id:  # with its mailbox
+        if event.kind == AGENT_LEFT and said["agent_id"] == self.me.id:  # leaving empties the mailbox
             self._cleared = max(self._cleared, self._heard, *self._mail)
         if event.kind == MAILBOX_CLEARED:
             self._cleared = max(self._cleared, said["last"])
             self._mail = {number: mail for number, mail in self._mail.items() if number > self._cleared}
         elif event.kind == ACTION_REJECTED:
-            return  # which it has read in the answer
+            return  # the model has already seen the refusal in the tool result
         elif event.kind != MESSAGE_SENT or said["to"] != self.me.id:
             self._news.append(event)
             self.is_stirred |= actor != self.me.id
@@ -237,7 +257,8 @@ class Player:
             self._mail[said["sequence"]] = event
             if len(self._mail) > KEPT:
                 self._lost += 1
-                self._next_mail(clear=self._watch.rules < MAILBOX_EVICTION)  # or its mailbox would take no more
+                # in older protocol versions, a full mailbox refuses messages
+                self._next_mail(clear=self._watch.rules < MAILBOX_EVICTION)
 
     async def notify(self, notice: str) -> None:
         """Add a line to the next look, and end a ``wait`` that is in progress."""
@@ -246,16 +267,17 @@ class Player:
         await self._watch.wake()
 
     def _next_mail(self, *, clear: bool = True) -> Event:
+        """Remove and return the oldest unread message. With ``clear``, also schedule its deletion from the mailbox."""
         self._heard = min(self._mail)
         if clear:
             self.has_heard.set()
         return self._mail.pop(self._heard)
 
     async def look(self) -> str:
-        """Says how things stand, and what is new."""
+        """Describe the agent's position, its nearest neighbors, the modules' states, and new messages and events."""
         watch, me = self._watch, self.me.id
         is_registering = watch.is_registering  # read first: a registration may be committed during the requests below
-        if newest := await watch.client.tip():  # else what a model sees would depend on the machine
+        if newest := await watch.client.tip():  # catch up first, or the text would depend on timing
             await watch.until(lambda: watch.height >= newest.height)
         pause = ["The world is paused. Actions wait until it resumes."] if await watch.is_paused() else []
         tables = [(name, key) for name, key in watch.tables().items() if "." in name][:ROWS]
@@ -276,7 +298,11 @@ class Player:
         return "\n".join(lines + self._what_is_new())
 
     def _what_is_new(self) -> list[str]:
-        """Returns messages, the oldest first; then the newest of what concerns it, and of what else modules say."""
+        """Return the lines about news since the last look, and mark them as read.
+
+        Notices come first, then messages from the oldest, then the latest events that concern this agent or that
+        modules have emitted.
+        """
         lines = [*self._notices]
         self._notices.clear()
         if self._lost:
@@ -296,12 +322,15 @@ class Player:
         return lines
 
     async def wait(self, seconds: int = 20) -> str:
-        """Looks when somebody else has done something to it, or after so many seconds."""
+        """Wait up to ``seconds`` for a message or an event that concerns this agent, and then return ``look``."""
         await self._watch.until(lambda: self.is_stirred or bool(self._mail), seconds)
         return await self.look()
 
     async def read(self, table: str, begins: str = "", after: str = "") -> str:
-        """Says what some rows of a table are, or more of what a module keeps than a look does."""
+        """Return one page of a table as text: the rows whose keys start with ``begins`` and sort after ``after``.
+
+        If ``table`` is a module id, return that module's state in more detail than ``look`` does.
+        """
         prefix = self._watch.tables().get(table)
         if prefix is None:
             state = self._watch.states.get(table)
@@ -328,14 +357,14 @@ class Player:
             after, batch_size = entries[-1]["key"], 256  # a study may have thousands of seals in a row
 
     def _is_hidden(self, entry: dict[str, Any]) -> bool:
-        """Return whether an entry is one that a look hides too: a helper agent, or the seal of a record."""
+        """Return whether a state entry is hidden from models: a helper agent, or the seal of a transcript."""
         table, _, name = entry["key"].partition("/")
         if table == "agent":
             return "helper" in entry["value"] and name not in self._watch.players
         return table == "object" and is_record(name)
 
     async def outcome(self, receipt: Receipt) -> str:
-        """Says what has come of an action of its own."""
+        """Describe the result of one of this agent's actions: its block, the modules' answers and its events."""
         await self._watch.until(lambda: self._watch.height >= receipt.height)
         caused = [event for event in self._caused if event.caused_by == receipt.action_id]
         self._news = deque((event for event in self._news if event.caused_by != receipt.action_id), self._news.maxlen)
@@ -346,9 +375,9 @@ class Player:
         return "\n".join([f"Done, in block {receipt.height}.", *answers[:MODULES], *events[:NEWS], *more])
 
     async def tidy(self) -> None:
-        """Takes the messages that it is done with out of its mailbox."""
+        """Delete the messages that have been consumed from the agent's mailbox in the world."""
         self.has_heard.clear()
-        async with self._tidying:  # the second of two actions would be refused
+        async with self._tidying:  # the world would refuse the second of two concurrent clears
             if (heard := self._heard) > self._cleared:
                 await self.me.clear_mailbox(heard)
                 self._cleared = max(self._cleared, heard)

@@ -1,4 +1,9 @@
-"""Server of the Model Context Protocol, by which language models live in a world. It needs the extra ``mcp``."""
+"""A Model Context Protocol (MCP) server through which language models act as agents. It needs the ``mcp`` extra.
+
+A model gets the tools ``look``, ``wait``, ``read`` and ``speak``, and one tool for each kind of action that it may
+take. The tool list is updated when the world's modules change. Clients connect over standard input and output, or over
+HTTP with one bearer token per agent. ``serving`` is the entry point.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +51,8 @@ __all__ = ["INSTRUCTIONS", "LONGEST_CALL", "SEAL_SECONDS", "WorldServer", "log",
 log = logging.getLogger(__name__)
 
 LONGEST_CALL = 55
-"""Seconds: many clients give a tool a minute."""
+"""The timeout of a tool call in seconds. Many clients give up after a minute."""
+# The interval at which the hash of each transcript is written to the ledger.
 SEAL_SECONDS = 60
 # A request that takes this many seconds may be held by a pause. Some clients give up on a call after five seconds.
 _PAUSE_CHECK_SECONDS = 1.5
@@ -61,13 +67,13 @@ _OUTAGES = (OutcomeUnknown, TimeoutError, GatewayError, GatewayUnreachable)
 
 
 def _takes(about: str, needed: int = 0, **fields: Any) -> dict[str, Any]:
-    """Returns the schema of a tool of ours, of which the first fields are needed."""
+    """Build the input schema of a built-in tool. The first ``required`` fields are required."""
     schema = {"type": "object", "description": about, "properties": fields, "additionalProperties": False}
     return schema | ({"required": [*fields][:needed]} if needed else {})
 
 
 def tools_of(watch: Watch) -> dict[str, tuple[str, dict[str, Any]]]:
-    """Returns the tools by their names, each with its kind of action, or none, and the schema of what it takes."""
+    """Return the action kind and the input schema of each tool, by tool name. Built-in tools have an empty kind."""
     modules, kinds = watch.description["modules"], actions_of(watch.description)
     seconds = {"type": "integer", "minimum": 1, "maximum": 45, "default": 20}
     table = {**_TEXT, "enum": [*watch.tables(), *modules]}
@@ -82,10 +88,10 @@ def tools_of(watch: Watch) -> dict[str, tuple[str, dict[str, Any]]]:
         own["act"] = _takes(about, 1, kind=_TEXT, payload={"type": "object"})
     tools = {name: ("", schema) for name, schema in own.items()}
     if not any(AGENT_LEAVE in module["actions"] for module in modules.values()):
-        kinds.pop(AGENT_LEAVE, None)  # a model cannot come back, so it leaves only where that is part of the rules
+        kinds.pop(AGENT_LEAVE, None)  # a model cannot rejoin, so offer this only if a module handles it
     for kind, schema in kinds.items():
         if kind not in (*_NOT_FOR_MODELS, *patterns, MESSAGE_SEND):
-            name = kind.replace(".", "_")  # many clients take no dots
+            name = kind.replace(".", "_")  # many clients reject dots in tool names
             tools[f"{name[:55]}-{len(tools)}" if name in tools else name] = kind, schema
     return tools
 
@@ -119,7 +125,8 @@ class _Toolset:
             raise ActionNotTaken("unsupported", f"there is no tool {tool}; there are {', '.join(self._declared_names)}")
         kind, schema = self.declared[name]
         arguments = self.schemas[name].decode(arguments)
-        if not kind and (why := refusal(name, schema, arguments)):  # actions are checked as those of all agents
+        # action payloads are validated by `act`, as for any agent
+        if not kind and (why := refusal(name, schema, arguments)):
             raise ActionNotTaken("invalid_field", why)
         return name, arguments
 
@@ -147,9 +154,11 @@ class _Toolset:
 
 
 class WorldServer(Server[Any]):
-    """The tools of a world for some agents; ``serving`` makes one. Without HTTP they are those of the first agent.
+    """An MCP server that offers a world's tools to one or more agents. Create it with ``serving``.
 
-    ``joining`` registers the agents and writes the first seals. Actions wait for it if it is still running.
+    Over HTTP, the bearer token selects the agent. Over any other transport, the client acts as the first agent.
+    ``joining`` is the task that registers the agents and seals their transcripts for the first time; actions wait for
+    it.
     """
 
     def __init__(
@@ -174,14 +183,14 @@ class WorldServer(Server[Any]):
         )
         self._limiter = None if limit is None else RateLimiter(limit)
         self._refusals_as_results = refusals_as_results
-        self._listed: dict[str, tuple[object, Any]] = {}  # by agent: the tools that it knows, and its session
+        self._listed: dict[str, tuple[object, Any]] = {}  # by agent: the toolset that it last listed, and its session
         self._queued = {name: set[asyncio.Task[None]]() for name in watch.players}  # actions held by a pause
         self._joining = joining
         self._rule_failure: RuleFailed | None = None
         self.url: str | None = None
         """The address for clients, if ``serving`` was given a port."""
         self.following = asyncio.create_task(self._follow())
-        """Ends only when the world cannot be followed, or an agent cannot join it."""
+        """The background task that follows the world. It ends only if that fails, or if an agent cannot register."""
         self._tasks = {self.following}
         for player in watch.players.values():
             self._start(_again(player.has_heard.wait, player.tidy))
@@ -194,7 +203,9 @@ class WorldServer(Server[Any]):
         return {name: current_token(one.me, self._watch.genesis_hash) for name, one in self._watch.players.items()}
 
     def create_initialization_options(self, *_: Any, **__: Any) -> Any:
-        """Tells clients of older revisions, too, that tools may change."""
+        """Return the initialization options, which tell clients of older MCP revisions that the tool list may
+        change.
+        """
         return super().create_initialization_options(NotificationOptions(tools_changed=True))
 
     def _start(self, work: Coroutine[Any, Any, None], *, group: set[asyncio.Task[None]] | None = None) -> None:
@@ -220,7 +231,10 @@ class WorldServer(Server[Any]):
         await self._joined()
 
     async def close(self) -> None:
-        """Seal the records and clear the mailboxes, unless the world is paused; then stop the background tasks."""
+        """Seal the transcripts and clear the mailboxes, unless the world is paused; then stop the background tasks.
+
+        Raises RuleFailed if a rule of a strict world has failed during a tool call.
+        """
         flushing = asyncio.create_task(self._flush())
         try:
             if not await _wait_unless_paused(self._watch, flushing):
@@ -231,6 +245,7 @@ class WorldServer(Server[Any]):
             raise self._rule_failure
 
     async def _flush(self) -> None:
+        """Wait for the registration and for queued actions, then seal the transcripts and delete consumed messages."""
         await self._joined()
         await _all([task for tasks in self._queued.values() for task in tasks])
         await _all(
@@ -238,6 +253,7 @@ class WorldServer(Server[Any]):
         )
 
     async def _rules_changed(self) -> None:
+        """Rebuild the tools after a change of modules, and notify the clients if they differ."""
         if (tools := _Toolset(self._watch)).declared != self._tools.declared:
             self._tools = tools
             await self._bus.publish(ToolsListChanged())
@@ -246,7 +262,7 @@ class WorldServer(Server[Any]):
                     self._start(session.send_tool_list_changed())
 
     def _authenticate(self, authorization: str) -> AuthenticatedUser | None:
-        """Return the agent whose current token is in an Authorization header."""
+        """Return the agent whose current token is in an Authorization header, or None."""
         scheme, _, token = authorization.partition(" ")
         player = self._watch.players.get(token.partition(".")[0])
         if scheme.lower() != "bearer" or player is None:
@@ -262,22 +278,24 @@ class WorldServer(Server[Any]):
         return AuthenticatedUser(AccessToken(token=token, client_id=player.me.id, subject=subject, scopes=[]))
 
     def _who(self, ctx: Any) -> str:
+        """Return the id of the calling agent: the authenticated user over HTTP, and otherwise the first agent."""
         return next(iter(self._watch.players)) if ctx.request is None else str(ctx.request.user.username)
 
     async def _list(self, ctx: Any, _params: Any) -> ListToolsResult:
         name, tools = self._who(ctx), self._tools.publish()
         if self._listed.get(name, (None,))[0] is not self._tools:
             self._write(name, tools=[tool.model_dump(by_alias=True, exclude_none=True) for tool in tools])
-        # Clients of later revisions have no session: they ask to be told.
+        # Clients of later MCP revisions have no session. They subscribe to notifications instead.
         self._listed[name] = self._tools, ctx.session if ctx.protocol_version < "2026-07-28" else None
         return ListToolsResult(tools=tools)
 
     def _write(self, name: str, **entry: Any) -> None:
+        """Append an entry to the agent's transcript, if it has one."""
         if name in self._records:
             self._records[name].write(height=self._watch.height, **entry)
 
     async def _call(self, ctx: Any, params: Any) -> CallToolResult:
-        """Calls a tool; what is wrong is said in the answer, from which a model can learn."""
+        """Handle ``tools/call``. Errors are returned as the tool's result, so that the model can react to them."""
         name, arguments = self._who(ctx), params.arguments or {}
         if self._limiter is not None and not self._limiter.take(name, now_ms=monotonic_ms()):
             answer = f"Not done: you may call {self._limiter.limit.per_second} tools a second."
@@ -294,13 +312,14 @@ class WorldServer(Server[Any]):
                 # Only the model sees the error of a tool, and it would continue. So close() raises it for the program.
                 log.warning("a rule of the strict world has failed: %s", error)
                 self._rule_failure = error
-        finally:  # a call that its client gives up has no answer
+        finally:  # a call that the client cancels is recorded without an answer
             if entry["answer"] and self._listed.get(name, (self._tools,))[0] is not self._tools:
                 entry["answer"] += "\nThe rules have changed: list the tools again."
             self._write(name, **entry)
         return _says(entry["answer"], is_error=is_error)
 
     async def _do(self, player: Player, tool: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Run a tool and return the fields of its transcript entry: ``answer`` and, if there was one, ``action``."""
         name, arguments = self._tools.parse_call(tool, arguments)
         if name in _SENSES:
             if self._joining is not None and not self._joining.done():
@@ -330,7 +349,7 @@ class WorldServer(Server[Any]):
         return {"answer": await player.outcome(receipt), "action": action}
 
     async def _report_later(self, player: Player, tool: str, acting: asyncio.Task[dict[str, Any]]) -> None:
-        """Wait for a queued action, and put its outcome into the record and into the agent's next look."""
+        """Wait for a queued action, and add its outcome to the transcript and to the agent's next look."""
         try:
             outcome = await acting | {"error": False}
         except AgentWorldError as error:
@@ -339,13 +358,13 @@ class WorldServer(Server[Any]):
         await player.notify(f"Your queued {tool}: {outcome['answer']}")
 
     async def on_stdio(self) -> None:
-        """Serves the client that has started this program, until that closes its input."""
+        """Serve one client over standard input and output, until the input is closed."""
         lines: Any = _input_lines()
         async with stdio_server(lines) as (read, write):
             await self.run(read, write, self.create_initialization_options())
 
     async def on_http(self, listening: socket.socket) -> None:
-        """Serves clients with ``tokens`` at the path ``/mcp`` of a socket on 127.0.0.1, until it is cancelled."""
+        """Serve clients at the path ``/mcp`` of a loopback socket until canceled. Each needs one of the ``tokens``."""
         app = self.streamable_http_app(json_response=True, json_cancel_on_disconnect=True, max_request_body_size=2**17)
 
         async def guarded(scope: Any, receive: Any, send: Any) -> None:
@@ -358,7 +377,7 @@ class WorldServer(Server[Any]):
             error = {"jsonrpc": "2.0", "id": None, "error": {"code": INVALID_REQUEST, "message": says}}
             await send({"type": "http.response.body", "body": json.dumps(error).encode()})  # clients show no other text
 
-        # A client that uses a connection just when it is closed loses its call, so they stay for long.
+        # A client loses its call if it reuses a connection just as the server closes it, so the keep-alive is long.
         config = uvicorn.Config(guarded, log_config=None, lifespan="off", ws="none", timeout_keep_alive=620)
         server = _Http(config)
         async with self.session_manager.run():
@@ -376,7 +395,7 @@ class WorldServer(Server[Any]):
 
 class _Http(uvicorn.Server):
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
-        return nullcontext()  # they are for the program, which has records to seal
+        return nullcontext()  # the program handles signals, because it must seal transcripts
 
 
 def listen(port: int, *, field: str = "http") -> socket.socket:
@@ -437,12 +456,13 @@ def _says(text: str, *, is_error: bool) -> CallToolResult:
 
 
 async def _all(work: Sequence[Awaitable[None]]) -> None:
-    """Lets all come to its end, and then raises the first error."""
+    """Await all of the given operations to completion, and then raise the first error, if any."""
     for failure in filter(None, await asyncio.gather(*work, return_exceptions=True)):
         raise failure
 
 
 async def _again(pause: Callable[[], Awaitable[Any]], work: Callable[[], Awaitable[None]]) -> None:
+    """Await ``wait`` and then ``work`` in an endless loop. Expected errors of ``work`` are logged."""
     while True:
         await pause()
         try:
@@ -452,7 +472,10 @@ async def _again(pause: Callable[[], Awaitable[Any]], work: Callable[[], Awaitab
 
 
 async def _input_lines() -> AsyncIterator[str]:
-    """Yields the lines of standard input. They are read by threads that do not keep the program from ending."""
+    """Yield the lines of standard input.
+
+    They are read in daemon threads, which do not keep the program from exiting.
+    """
     file = open(0, encoding="utf-8", errors="replace", closefd=False)  # noqa: ASYNC230, SIM115
 
     def read(line: Future[str]) -> None:
@@ -480,11 +503,12 @@ async def serving(
     refusals_as_results: bool = False,
     wait_to_join: bool = True,
 ) -> AsyncIterator[WorldServer]:
-    """Yield an MCP server for agents of one world, which may be in this program. New agents are registered.
+    """Yield an MCP server for connected agents of one world, which may be in-process. New agents are registered.
 
-    The directory ``record`` gets a file ``AGENT.jsonl`` for each agent, which names the ``model``. ``limit`` limits the
-    calls of each agent. With a port as ``http`` (0 for a free one), clients connect to the server's ``url`` with one of
-    its ``tokens``. With ``refusals_as_results``, only an outage is a tool error, and a refusal is a normal result.
+    ``record`` is a directory that gets a transcript ``AGENT.jsonl`` for each agent, labeled with the name ``model``.
+    ``limit`` is a rate limit for each agent's tool calls. With a port as ``http`` (0 for a free one), clients connect
+    to the server's ``url`` with one of its ``tokens``. With ``refusals_as_results``, only an outage is a tool error,
+    and a refusal is a normal result.
 
     Registration continues in the background if the world is paused, or if it is slow and ``wait_to_join`` is false.
     """

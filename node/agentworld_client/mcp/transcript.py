@@ -1,6 +1,8 @@
-"""Records of what models read and did: lines of JSON beside the ledger, with their hash in an object of the agent.
+"""Transcripts of a model's tool calls: JSON Lines files whose hashes are anchored in the ledger.
 
-Texts are long and may be private, and every node would keep them for ever. The first line names that object.
+The texts are long and may be private, and every node would store them forever, so they stay outside the ledger.
+Instead, the agent periodically "seals" its transcript: it writes the line count and the hash of those lines into an
+object that it owns. The first line of the file names that object. The command line calls transcripts "records".
 """
 
 from __future__ import annotations
@@ -32,16 +34,19 @@ from agentworld_core.world.actions import OBJECT_CREATE, OBJECT_UPDATE
 _PREFIX = "record-"
 
 StateReader = Callable[[str], Awaitable[Value]]
-"""Returns the value of a state key, or None."""
+"""A function that returns the value of a state key, or None if the key does not exist."""
 
 
 def is_record(object_id: object) -> bool:
-    """True for the id of an object that holds the hash of a record."""
+    """Return whether an object id is that of a transcript's seal."""
     return isinstance(object_id, str) and object_id.startswith(_PREFIX)
 
 
 class Record:
-    """The record of one agent, which goes on where an earlier program has left it; ``close`` has to follow."""
+    """The append-only transcript file of one agent. An existing file is continued.
+
+    Call ``begin`` or ``resume`` before writing, and ``close`` at the end.
+    """
 
     def __init__(self, path: Path, me: ConnectedAgent):
         self.path, self._me = path, me
@@ -55,7 +60,10 @@ class Record:
         self._sealing = asyncio.Lock()  # two seals at once would both try to create the object
 
     async def begin(self, **facts: Any) -> None:
-        """Writes who plays from now on, and seals that; raises when the file is not as the ledger knows it."""
+        """Start a run: write a header line with ``facts``, and seal the transcript.
+
+        Raises HashMismatch if an existing file does not match its seal.
+        """
         await self.resume(**facts)
         await self.seal()
 
@@ -74,17 +82,17 @@ class Record:
             self._object, self._sealed = first["object"], 0 if sealed is None else sealed["lines"]
             self._file.seek(0)
             for line in self._file:
-                if not line.endswith(b"\n"):  # of a program that was killed
+                if not line.endswith(b"\n"):  # a partial line, left by a killed process
                     self._file.truncate(self._file.tell() - len(line))
                     break
                 self._count(line)
         else:
-            # By the key, so that nobody else can make this object first.
+            # The id is derived from the private key, so that no other agent can predict it and create the object first.
             self._object = _PREFIX + content_id(self._me.agent.signer.pem() + json.dumps(facts).encode())[:24]
         self.write(object=self._object, **facts)
 
     def write(self, **entry: Any) -> None:
-        """Adds a line."""
+        """Append one entry as a line of JSON."""
         line = json.dumps(entry).encode() + b"\n"
         self._file.write(line)
         self._file.flush()
@@ -95,7 +103,10 @@ class Record:
         self._lines += 1
 
     async def seal(self) -> None:
-        """Brings the hash of all lines so far into the ledger, unless it is there, or the agent has left."""
+        """Write the hash of all lines so far to the ledger.
+
+        Do nothing if there are no new lines or the agent has left.
+        """
         async with self._sealing:
             await self._seal()
 
@@ -108,11 +119,11 @@ class Record:
                 await self._me.act(OBJECT_UPDATE if self._sealed else OBJECT_CREATE, object_id=self._object, data=data)
                 self._sealed = lines
             except ActionNotTaken:
-                if await self._me.client.value(f"left/{self._me.id}") is None:  # else they are sealed when it is back
+                if await self._me.client.value(f"left/{self._me.id}") is None:  # otherwise, seal when the agent returns
                     raise
 
     def close(self) -> None:
-        """Lets go of the file."""
+        """Close the file, which releases its lock. This does not seal it."""
         self._file.close()
 
 
@@ -130,10 +141,10 @@ async def state_reader(source: WorldSource) -> StateReader:
 
 
 async def check(path: Path, client: WorldSource, *, read_state: StateReader | None = None) -> dict[str, Any]:
-    """Check a record against a gateway, an archive or a data directory, and return how much of it is sealed.
+    """Verify a transcript against a gateway, an archive or a data directory, and return how much of it is sealed.
 
-    Raises HashMismatch if a sealed line is changed or missing, or one of its actions is not in its block. To check
-    several records, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
+    Raises HashMismatch if a sealed line is changed or missing, or one of its actions is not in its block. To verify
+    several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
     first, sealed = await _seal_of(path, client, read_state or await state_reader(client))
     if sealed is None:
@@ -150,7 +161,7 @@ async def check(path: Path, client: WorldSource, *, read_state: StateReader | No
 
 
 async def _actions_beside(said: Any, agent: str, client: WorldSource) -> list[dict[str, Any]]:
-    """Returns the actions of an agent, as a record has them, in the block that a line names."""
+    """Return an agent's actions, in transcript form, from the block at the height that ``claimed`` names."""
     height = said.get("height") if isinstance(said, dict) else None
     actions = (await client.block(height)).batch.actions if type(height) is int and height > 0 else ()
     return [
@@ -168,7 +179,10 @@ async def _actions_beside(said: Any, agent: str, client: WorldSource) -> list[di
 async def _seal_of(
     path: Path, client: WorldSource, read_state: StateReader
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """Returns the first line of a record, and what the ledger has of it, once that is found to fit."""
+    """Verify a transcript against its seal, and return its first line and the seal, or None if it is not sealed.
+
+    Raises HashMismatch if the sealed lines differ, and WrongWorld if the transcript belongs to another world.
+    """
     with path.open("rb") as file:
         first = _entry(line := file.readline(), path, 1)
         if not all(isinstance(first.get(name), str) for name in ("agent", "genesis_hash", "object")):
