@@ -21,7 +21,7 @@ from agentworld_client.errors import GatewayError
 from agentworld_client.event_text import HIDDEN_KINDS, format_event
 from agentworld_client.events import Event, actors_of, concerned
 from agentworld_client.json_format import document
-from agentworld_client.mcp.transcript import is_record
+from agentworld_client.mcp.transcript import is_seal_id
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.messages import Receipt
@@ -35,27 +35,27 @@ from agentworld_core.world.modules.apply import (
 )
 from agentworld_core.world.state import MAILBOX_EVICTION, AgentCount, RulesRecord, start_positions
 
-NEAR, NEWS, MODULES, ROWS = 3, 3, 4, 8
+MAX_NEARBY_AGENTS, MAX_NEWS, MAX_MODULES, PAGE_ROWS = 3, 3, 4, 8
 """The numbers of nearby agents, events and modules that ``look`` shows, and of rows that ``read`` shows per page."""
-LINE = 120
+VALUE_CHARACTERS = 120
 """The approximate number of characters that are shown of one value."""
-MAIL = 1100
+MESSAGE_CHARACTERS = 1100
 """The number of characters that are shown of a message. A whole message fits, unless it needs many escapes."""
-KEPT = 128
+MAX_UNREAD_MESSAGES = 128
 """The maximum number of unread messages per agent.
 
 This is half the size of a mailbox, so that the messages that a model has read are still there to be cleared.
 """
-EVERYBODY = 1_000_000
+MAX_AGENTS = 1_000_000
 
-_SWITCHED = ("module.activated", "module.deactivated", "module.rolled_back")
-_UNTOLD = (*HIDDEN_KINDS, RULE_DECIDED)
-_LIKE_QUOTES = ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
-_UNSEEN = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT", "PATTERN BLANK")
+_MODULE_CHANGE_KINDS = ("module.activated", "module.deactivated", "module.rolled_back")
+_HIDDEN_KINDS = (*HIDDEN_KINDS, RULE_DECIDED)
+_QUOTE_LIKE = ("QUOTATION", "DOUBLE PRIME", "DOUBLE APOSTROPHE", "DITTO", "GERSHAYIM")
+_INVISIBLE = ("VARIATION SELECTOR", "FILLER", "GRAPHEME JOINER", "VOWEL INHERENT", "PATTERN BLANK")
 """Words in the Unicode names of characters that Python considers printable, although they are invisible."""
 
 
-def quoted(value: Any, room: int = LINE, first: str = "") -> str:
+def quoted(value: Any, room: int = VALUE_CHARACTERS, first: str = "") -> str:
     """Format a value as JSON-like text on one line, truncated to about ``room`` characters.
 
     Strings are quoted and escaped. In a map, the entry with the key ``first`` is listed first, so that truncation does
@@ -63,39 +63,43 @@ def quoted(value: Any, room: int = LINE, first: str = "") -> str:
     """
     if isinstance(value, str):
         text = ""
-        for letter in value:
+        for character in value:
             if len(text) >= max(room, 64):  # never truncate an id
                 return f'"{text}"…'
-            text += _escaped(letter)
+            text += _escaped(character)
         return f'"{text}"'
     if not isinstance(value, dict | list):
         return json.dumps(value)
     is_map, parts = isinstance(value, dict), list[str]()
-    for one in sorted(value, key=lambda name: name != first) if is_map else value:
+    for item in sorted(value, key=lambda name: name != first) if is_map else value:
         if room <= 0:
             parts.append(f"{len(value) - len(parts)} more")
             break
-        name = f"{quoted(one, 0)}: " if is_map else ""
-        parts.append(name + quoted(value[one] if is_map else one, room - len(name) - 2, first))
+        name = f"{quoted(item, 0)}: " if is_map else ""
+        parts.append(name + quoted(value[item] if is_map else item, room - len(name) - 2, first))
         room -= len(parts[-1]) + 2
     return ("{%s}" if is_map else "[%s]") % ", ".join(parts)
 
 
-def _escaped(letter: str) -> str:
+def _escaped(character: str) -> str:
     """Escape a character if it is invisible, could end a line or a quote or appear to, or could start a chat tag."""
-    if letter.isascii():
-        return r"\u003c" if letter == "<" else r"\u007f" if letter == "\x7f" else json.dumps(letter)[1:-1]
-    name = unicodedata.name(letter, "")
-    deceives = any(word in name for word in (*_LIKE_QUOTES, *_UNSEEN))
-    return letter if letter.isprintable() and not deceives else json.dumps(letter)[1:-1]
+    if character.isascii():
+        return r"\u003c" if character == "<" else r"\u007f" if character == "\x7f" else json.dumps(character)[1:-1]
+    name = unicodedata.name(character, "")
+    is_deceptive = any(word in name for word in (*_QUOTE_LIKE, *_INVISIBLE))
+    return character if character.isprintable() and not is_deceptive else json.dumps(character)[1:-1]
 
 
-def told(event: Event) -> str:
+def describe_event(event: Event) -> str:
     """Format an event as one line for a model, with all of its values quoted."""
-    return format_event(event.kind, event.payload, lambda name, value: quoted(value, MAIL if name == "body" else LINE))
+    return format_event(
+        event.kind,
+        event.payload,
+        lambda name, value: quoted(value, MESSAGE_CHARACTERS if name == "body" else VALUE_CHARACTERS),
+    )
 
 
-class Watch:
+class WorldView:
     """A local view of a world's latest state, shared by the players of one process.
 
     It loads the state once, and then keeps it current from a single event stream. All agents must use the same client.
@@ -111,8 +115,8 @@ class Watch:
         self.helpers: set[str] = set()
         self.description: dict[str, Any] = {}
         self.states: dict[str, Any] = {}
-        self.emitted = deque[Event](maxlen=NEWS)
-        self._grown = asyncio.Condition()
+        self.emitted = deque[Event](maxlen=MAX_NEWS)
+        self._updated = asyncio.Condition()
 
     async def start(self) -> None:
         """Register the new agents, and then load the state."""
@@ -141,14 +145,14 @@ class Watch:
         self.rules = RulesRecord.from_value(await self.client.value(RulesRecord.KEY) or {"number": 0}).number
         tip = await self.client.tip()
         self.height = 0 if tip is None else tip.height
-        for entry in await self.client.state_entries("agent/", most=EVERYBODY):
+        for entry in await self.client.state_entries("agent/", most=MAX_AGENTS):
             name, agent = entry["key"].removeprefix("agent/"), entry["value"]
-            self._place(name, agent)
+            self._record_position(name, agent)
             if name in self.players and agent["mail_first"] < agent["mail_next"]:
                 for mail in await self.client.state_entries(f"mail/{name}/"):
                     number = int(mail["key"].rpartition("/")[2])
-                    said = {**mail["value"], "to": name, "sequence": number}
-                    self.players[name].take(Event(0, said["tick"], MESSAGE_SENT, said, ""), said["from"])
+                    payload = {**mail["value"], "to": name, "sequence": number}
+                    self.players[name].take(Event(0, payload["tick"], MESSAGE_SENT, payload, ""), payload["from"])
         await self._read_rules()
 
     async def _read_rules(self) -> None:
@@ -167,8 +171,8 @@ class Watch:
         async for block in self.client.events(self.height + 1, patience=math.inf):
             actors, events = actors_of(block), [*map(Event.from_json, block["events"])]
             for event in events:
-                self._take(event, actors.get(event.caused_by))
-            if any(event.kind in _SWITCHED for event in events):
+                self._apply_event(event, actors.get(event.caused_by))
+            if any(event.kind in _MODULE_CHANGE_KINDS for event in events):
                 await self._read_rules()
                 await changed()
             self.height = block["height"]
@@ -176,50 +180,50 @@ class Watch:
 
     async def wake(self) -> None:
         """Make the callers of ``until`` check their conditions again."""
-        async with self._grown:
-            self._grown.notify_all()
+        async with self._updated:
+            self._updated.notify_all()
 
-    def _take(self, event: Event, actor: str | None) -> None:
+    def _apply_event(self, event: Event, actor: str | None) -> None:
         """Update the view for one event, and pass the event to the players that it concerns."""
-        said = event.payload
+        payload = event.payload
         if event.kind in (AGENT_REGISTERED, AGENT_MOVED):
-            self._place(said["agent_id"], said)
+            self._record_position(payload["agent_id"], payload)
         elif event.kind == AGENT_LEFT:
-            self.places.pop(said["agent_id"], None)
-            self.helpers.discard(said["agent_id"])
+            self.places.pop(payload["agent_id"], None)
+            self.helpers.discard(payload["agent_id"])
         elif event.kind == MODULE_STATE_UPDATED:
-            self.states[said["module_id"]] = document(event.data["state"])
+            self.states[payload["module_id"]] = document(event.data["state"])
         elif event.kind == "module.rows_changed":
-            for name in self.players.keys() & {key.partition("/")[2] for key in said["rows"]} - {actor}:
+            for name in self.players.keys() & {key.partition("/")[2] for key in payload["rows"]} - {actor}:
                 self.players[name].is_stirred = True
         elif event.kind == MODULE_EMITTED:
             self.emitted.append(event)
-        if event.kind not in _UNTOLD and not is_record(said.get("object_id")):
-            for name in self.players.keys() & concerned(event.kind, said, actor):
+        if event.kind not in _HIDDEN_KINDS and not is_seal_id(payload.get("object_id")):
+            for name in self.players.keys() & concerned(event.kind, payload, actor):
                 self.players[name].take(event, actor)
 
-    def _place(self, name: str, said: dict[str, Any]) -> None:
+    def _record_position(self, name: str, fields: dict[str, Any]) -> None:
         """Record an agent's position from its state record or an event. Helper agents are hidden, unless they are
         players.
         """
-        if "helper" in said and name not in self.players:
+        if "helper" in fields and name not in self.players:
             self.helpers.add(name)
         if name not in self.helpers:
-            self.places[name] = said.get("to") or said["position"]
+            self.places[name] = fields.get("to") or fields["position"]
 
     async def until(self, holds: Callable[[], bool], seconds: float = 5) -> None:
         """Wait until the condition ``holds`` is true, or for at most ``seconds``. It is checked after each block."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds), self._grown:
-                await self._grown.wait_for(holds)
+            async with asyncio.timeout(seconds), self._updated:
+                await self._updated.wait_for(holds)
 
     def tables(self) -> dict[str, str]:
         """Return the state key prefix of each table that a model can read, by table name."""
-        found = {"agents": "agent/", "objects": "object/"}
+        prefixes = {"agents": "agent/", "objects": "object/"}
         for name, module in self.description["modules"].items():
             tables = module["rows"] if isinstance(module.get("rows"), list) else ()
-            found |= {f"{name}.{table}": f"row/{name}/{table}/" for table in tables}
-        return found
+            prefixes |= {f"{name}.{table}": f"row/{name}/{table}/" for table in tables}
+        return prefixes
 
 
 class Player:
@@ -227,38 +231,38 @@ class Player:
     ``read``.
     """
 
-    def __init__(self, me: ConnectedAgent, watch: Watch):
+    def __init__(self, me: ConnectedAgent, watch: WorldView):
         self.me, self._watch = me, watch
         self.is_stirred = False
         """Whether another agent has done something that concerns this one since its last look."""
         self._mail: dict[int, Event] = {}
-        self._heard = self._cleared = 0
+        self._consumed = self._cleared = 0
         """The sequence numbers up to which messages have been consumed, and have been deleted from the mailbox."""
-        self.has_heard, self._tidying = asyncio.Event(), asyncio.Lock()
-        self._lost = self._seen = 0
-        self._notices = deque[str](maxlen=NEWS)
+        self.has_heard, self._clear_lock = asyncio.Event(), asyncio.Lock()
+        self._dropped_messages = self._seen_height = 0
+        self._notices = deque[str](maxlen=MAX_NEWS)
         self._news, self._caused = deque[Event](maxlen=256), deque[Event](maxlen=256)
 
     def take(self, event: Event, actor: str | None) -> None:
         """Queue an event that concerns this agent for its next look. ``actor`` is the agent that caused it."""
-        said = event.payload
-        if event.kind == AGENT_LEFT and said["agent_id"] == self.me.id:  # leaving empties the mailbox
-            self._cleared = max(self._cleared, self._heard, *self._mail)
+        payload = event.payload
+        if event.kind == AGENT_LEFT and payload["agent_id"] == self.me.id:  # leaving empties the mailbox
+            self._cleared = max(self._cleared, self._consumed, *self._mail)
         if event.kind == MAILBOX_CLEARED:
-            self._cleared = max(self._cleared, said["last"])
+            self._cleared = max(self._cleared, payload["last"])
             self._mail = {number: mail for number, mail in self._mail.items() if number > self._cleared}
         elif event.kind == ACTION_REJECTED:
             return  # the model has already seen the refusal in the tool result
-        elif event.kind != MESSAGE_SENT or said["to"] != self.me.id:
+        elif event.kind != MESSAGE_SENT or payload["to"] != self.me.id:
             self._news.append(event)
             self.is_stirred |= actor != self.me.id
             self._caused += [event] * (actor == self.me.id)
-        elif said["sequence"] > self._heard:
-            self._mail[said["sequence"]] = event
-            if len(self._mail) > KEPT:
-                self._lost += 1
+        elif payload["sequence"] > self._consumed:
+            self._mail[payload["sequence"]] = event
+            if len(self._mail) > MAX_UNREAD_MESSAGES:
+                self._dropped_messages += 1
                 # in older protocol versions, a full mailbox refuses messages
-                self._next_mail(clear=self._watch.rules < MAILBOX_EVICTION)
+                self._pop_message(clear=self._watch.rules < MAILBOX_EVICTION)
 
     async def notify(self, notice: str) -> None:
         """Add a line to the next look, and end a ``wait`` that is in progress."""
@@ -266,38 +270,44 @@ class Player:
         self.is_stirred = True
         await self._watch.wake()
 
-    def _next_mail(self, *, clear: bool = True) -> Event:
+    def _pop_message(self, *, clear: bool = True) -> Event:
         """Remove and return the oldest unread message. With ``clear``, also schedule its deletion from the mailbox."""
-        self._heard = min(self._mail)
+        self._consumed = min(self._mail)
         if clear:
             self.has_heard.set()
-        return self._mail.pop(self._heard)
+        return self._mail.pop(self._consumed)
 
     async def look(self) -> str:
         """Describe the agent's position, its nearest neighbors, the modules' states, and new messages and events."""
         watch, me = self._watch, self.me.id
         is_registering = watch.is_registering  # read first: a registration may be committed during the requests below
-        if newest := await watch.client.tip():  # catch up first, or the text would depend on timing
-            await watch.until(lambda: watch.height >= newest.height)
+        if tip := await watch.client.tip():  # catch up first, or the text would depend on timing
+            await watch.until(lambda: watch.height >= tip.height)
         pause = ["The world is paused. Actions wait until it resumes."] if await watch.is_paused() else []
-        tables = [(name, key) for name, key in watch.tables().items() if "." in name][:ROWS]
+        tables = [(name, key) for name, key in watch.tables().items() if "." in name][:PAGE_ROWS]
         rows = {name: await watch.client.value(key + me) for name, key in tables}
         if me not in watch.places:
             absence = "You are no longer in the world, and can only watch."
             if is_registering:
                 absence = "You are not in the world yet: your registration is waiting."
-            return "\n".join([absence, *pause, *self._what_is_new()])
+            return "\n".join([absence, *pause, *self._consume_news()])
         x, y = watch.places[me]
-        near = heapq.nsmallest(NEAR + 1, watch.places.items(), lambda one: math.dist(one[1], (x, y)))
-        others = [f"{quoted(name)} at {place}" for name, place in near if name != me][:NEAR]
+        nearest = heapq.nsmallest(MAX_NEARBY_AGENTS + 1, watch.places.items(), lambda item: math.dist(item[1], (x, y)))
+        others = [f"{quoted(name)} at {place}" for name, place in nearest if name != me][:MAX_NEARBY_AGENTS]
         lines = [f"You are {quoted(me)} at {[x, y]}, in block {watch.height}.", *pause]
         lines += [f"Nearest of {len(watch.places) - 1} others: {', '.join(others)}." if others else "You are alone."]
-        states = [f"{name}: {quoted(state, LINE, me)}" for name, state in watch.states.items() if state is not None]
-        lines += states[:MODULES]
-        lines += [f"You in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None][:MODULES]
-        return "\n".join(lines + self._what_is_new())
+        states = [
+            f"{name}: {quoted(state, VALUE_CHARACTERS, me)}"
+            for name, state in watch.states.items()
+            if state is not None
+        ]
+        lines += states[:MAX_MODULES]
+        lines += [f"You in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None][
+            :MAX_MODULES
+        ]
+        return "\n".join(lines + self._consume_news())
 
-    def _what_is_new(self) -> list[str]:
+    def _consume_news(self) -> list[str]:
         """Return the lines about news since the last look, and mark them as read.
 
         Notices come first, then messages from the oldest, then the latest events that concern this agent or that
@@ -305,20 +315,22 @@ class Player:
         """
         lines = [*self._notices]
         self._notices.clear()
-        if self._lost:
-            lines.append(f"{self._lost} old messages are gone unread.")
+        if self._dropped_messages:
+            lines.append(f"{self._dropped_messages} old messages are gone unread.")
         mail = list[str]()
-        while self._mail and len(mail) < NEWS and sum(map(len, mail)) < LINE:
-            mail.append(told(self._next_mail()))
+        while self._mail and len(mail) < MAX_NEWS and sum(map(len, mail)) < VALUE_CHARACTERS:
+            mail.append(describe_event(self._pop_message()))
         lines += mail + [f"{len(self._mail)} more messages wait: look again."] * bool(self._mail)
         known = {event.event_id for event in (*self._news, *self._caused)}
-        others = [event for event in self._watch.emitted if event.height > self._seen and event.event_id not in known]
-        news = sorted([*others, *self._news][-max(NEWS - len(mail), 1) :], key=lambda event: event.event_id)
-        lines += map(told, news)
+        others = [
+            event for event in self._watch.emitted if event.height > self._seen_height and event.event_id not in known
+        ]
+        news = sorted([*others, *self._news][-max(MAX_NEWS - len(mail), 1) :], key=lambda event: event.event_id)
+        lines += map(describe_event, news)
         if len(self._news) > len(news):
             lines.append("More has happened to you before that.")
         self._news.clear()
-        self._lost, self._seen, self.is_stirred = 0, self._watch.height, False
+        self._dropped_messages, self._seen_height, self.is_stirred = 0, self._watch.height, False
         return lines
 
     async def wait(self, seconds: int = 20) -> str:
@@ -336,24 +348,27 @@ class Player:
             state = self._watch.states.get(table)
             if isinstance(state, dict):
                 state = {name: state[name] for name in sorted(state) if name.startswith(begins) and name > after}
-            return f"{table}: {quoted(state, ROWS * LINE, self.me.id)}"
-        found = await self._visible_entries(prefix + begins, after=after and prefix + after)
+            return f"{table}: {quoted(state, PAGE_ROWS * VALUE_CHARACTERS, self.me.id)}"
+        entries = await self._visible_entries(prefix + begins, after=after and prefix + after)
         rows = {
-            row["key"][len(prefix) :]: row["value"]["position"] if table == "agents" else row["value"] for row in found
+            row["key"][len(prefix) :]: row["value"]["position"] if table == "agents" else row["value"]
+            for row in entries
         }
-        room = LINE * ROWS // max(len(rows), 1)
-        lines = [f"{quoted(key, MAIL)}: {quoted(value, room)}" for key, value in rows.items()][:ROWS]
-        return "\n".join(lines + ["There are more: read on after the last."] * (len(rows) > ROWS)) or "There is none."
+        room = VALUE_CHARACTERS * PAGE_ROWS // max(len(rows), 1)
+        lines = [f"{quoted(key, MESSAGE_CHARACTERS)}: {quoted(value, room)}" for key, value in rows.items()][:PAGE_ROWS]
+        return (
+            "\n".join(lines + ["There are more: read on after the last."] * (len(rows) > PAGE_ROWS)) or "There is none."
+        )
 
     async def _visible_entries(self, prefix: str, *, after: str) -> list[dict[str, Any]]:
         """Return one page of state entries, and one more entry if there is a next page."""
         visible: list[dict[str, Any]] = []
-        batch_size = ROWS + 1
+        batch_size = PAGE_ROWS + 1
         while True:
             entries = await self._watch.client.state_entries(prefix, most=batch_size, after=after)
             visible += [entry for entry in entries if not self._is_hidden(entry)]
-            if len(visible) > ROWS or len(entries) < batch_size:
-                return visible[: ROWS + 1]
+            if len(visible) > PAGE_ROWS or len(entries) < batch_size:
+                return visible[: PAGE_ROWS + 1]
             after, batch_size = entries[-1]["key"], 256  # a study may have thousands of seals in a row
 
     def _is_hidden(self, entry: dict[str, Any]) -> bool:
@@ -361,7 +376,7 @@ class Player:
         table, _, name = entry["key"].partition("/")
         if table == "agent":
             return "helper" in entry["value"] and name not in self._watch.players
-        return table == "object" and is_record(name)
+        return table == "object" and is_seal_id(name)
 
     async def outcome(self, receipt: Receipt) -> str:
         """Describe the result of one of this agent's actions: its block, the modules' answers and its events."""
@@ -369,15 +384,15 @@ class Player:
         caused = [event for event in self._caused if event.caused_by == receipt.action_id]
         self._news = deque((event for event in self._news if event.caused_by != receipt.action_id), self._news.maxlen)
         results = receipt.results if isinstance(receipt.results, dict) else {}
-        answers = [f"{name} answers {quoted(answer, MAIL)}" for name, answer in results.items()]
-        events = [told(event) for event in caused if event.kind != ACTION_TAKEN]
-        more = [f"And {len(events) - NEWS} more events."] * (len(events) > NEWS)
-        return "\n".join([f"Done, in block {receipt.height}.", *answers[:MODULES], *events[:NEWS], *more])
+        answers = [f"{name} answers {quoted(answer, MESSAGE_CHARACTERS)}" for name, answer in results.items()]
+        events = [describe_event(event) for event in caused if event.kind != ACTION_TAKEN]
+        more = [f"And {len(events) - MAX_NEWS} more events."] * (len(events) > MAX_NEWS)
+        return "\n".join([f"Done, in block {receipt.height}.", *answers[:MAX_MODULES], *events[:MAX_NEWS], *more])
 
     async def tidy(self) -> None:
         """Delete the messages that have been consumed from the agent's mailbox in the world."""
         self.has_heard.clear()
-        async with self._tidying:  # the world would refuse the second of two concurrent clears
-            if (heard := self._heard) > self._cleared:
+        async with self._clear_lock:  # the world would refuse the second of two concurrent clears
+            if (heard := self._consumed) > self._cleared:
                 await self.me.clear_mailbox(heard)
                 self._cleared = max(self._cleared, heard)

@@ -37,27 +37,30 @@ StateReader = Callable[[str], Awaitable[Value]]
 """A function that returns the value of a state key, or None if the key does not exist."""
 
 
-def is_record(object_id: object) -> bool:
+def is_seal_id(object_id: object) -> bool:
     """Return whether an object id is that of a transcript's seal."""
     return isinstance(object_id, str) and object_id.startswith(_PREFIX)
 
 
-class Record:
+class Transcript:
     """The append-only transcript file of one agent. An existing file is continued.
 
     Call ``begin`` or ``resume`` before writing, and ``close`` at the end.
     """
 
     def __init__(self, path: Path, me: ConnectedAgent):
-        self.path, self._me = path, me
+        self.path, self._agent = path, me
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             self._file = open(path, "a+b", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
         except OSError as error:
-            says, remedy = f"cannot be written: {reason_of(error)}", "name a folder, which gets a file for each agent"
-            raise InvalidField(says, field="record", value=path, remedy=remedy) from None
-        self._hash, self._lines, self._sealed, self._object = blake3(), 0, 0, ""
-        self._sealing = asyncio.Lock()  # two seals at once would both try to create the object
+            message, remedy = (
+                f"cannot be written: {reason_of(error)}",
+                "name a folder, which gets a file for each agent",
+            )
+            raise InvalidField(message, field="record", value=path, remedy=remedy) from None
+        self._hash, self._lines, self._sealed_lines, self._seal_id = blake3(), 0, 0, ""
+        self._seal_lock = asyncio.Lock()  # two seals at once would both try to create the object
 
     async def begin(self, **facts: Any) -> None:
         """Start a run: write a header line with ``facts``, and seal the transcript.
@@ -73,32 +76,32 @@ class Record:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise InvalidField("is written by another program", field=str(self.path), remedy="end that") from None
-        world = genesis_hash(await self._me.client.genesis())
-        facts = {"agent": self._me.id, "genesis_hash": world, **facts}
+        world_hash = genesis_hash(await self._agent.client.genesis())
+        facts = {"agent": self._agent.id, "genesis_hash": world_hash, **facts}
         if self.path.stat().st_size:
-            first, sealed = await _seal_of(self.path, self._me.client, self._me.client.value)
-            if first["agent"] != self._me.id:
-                raise InvalidField("is the record of another agent", field=str(self.path), value=first["agent"])
-            self._object, self._sealed = first["object"], 0 if sealed is None else sealed["lines"]
+            header, sealed = await _verify_seal(self.path, self._agent.client, self._agent.client.value)
+            if header["agent"] != self._agent.id:
+                raise InvalidField("is the record of another agent", field=str(self.path), value=header["agent"])
+            self._seal_id, self._sealed_lines = header["object"], 0 if sealed is None else sealed["lines"]
             self._file.seek(0)
             for line in self._file:
                 if not line.endswith(b"\n"):  # a partial line, left by a killed process
                     self._file.truncate(self._file.tell() - len(line))
                     break
-                self._count(line)
+                self._hash_line(line)
         else:
             # The id is derived from the private key, so that no other agent can predict it and create the object first.
-            self._object = _PREFIX + content_id(self._me.agent.signer.pem() + json.dumps(facts).encode())[:24]
-        self.write(object=self._object, **facts)
+            self._seal_id = _PREFIX + content_id(self._agent.agent.signer.pem() + json.dumps(facts).encode())[:24]
+        self.write(object=self._seal_id, **facts)
 
     def write(self, **entry: Any) -> None:
         """Append one entry as a line of JSON."""
         line = json.dumps(entry).encode() + b"\n"
         self._file.write(line)
         self._file.flush()
-        self._count(line)
+        self._hash_line(line)
 
-    def _count(self, line: bytes) -> None:
+    def _hash_line(self, line: bytes) -> None:
         self._hash.update(line)
         self._lines += 1
 
@@ -107,19 +110,23 @@ class Record:
 
         Do nothing if there are no new lines or the agent has left.
         """
-        async with self._sealing:
+        async with self._seal_lock:
             await self._seal()
 
     async def _seal(self) -> None:
         lines = self._lines
-        if lines > self._sealed:
+        if lines > self._sealed_lines:
             data: Value = {"lines": lines, "hash": self._hash.hexdigest()}
             await asyncio.to_thread(sync_file, self._file.fileno())
             try:
-                await self._me.act(OBJECT_UPDATE if self._sealed else OBJECT_CREATE, object_id=self._object, data=data)
-                self._sealed = lines
+                await self._agent.act(
+                    OBJECT_UPDATE if self._sealed_lines else OBJECT_CREATE, object_id=self._seal_id, data=data
+                )
+                self._sealed_lines = lines
             except ActionNotTaken:
-                if await self._me.client.value(f"left/{self._me.id}") is None:  # otherwise, seal when the agent returns
+                if (
+                    await self._agent.client.value(f"left/{self._agent.id}") is None
+                ):  # otherwise, seal when the agent returns
                     raise
 
     def close(self) -> None:
@@ -146,37 +153,37 @@ async def check(path: Path, client: WorldSource, *, read_state: StateReader | No
     Raises HashMismatch if a sealed line is changed or missing, or one of its actions is not in its block. To verify
     several transcripts, pass one ``state_reader`` as ``read_state``, so that the state is rebuilt only once.
     """
-    first, sealed = await _seal_of(path, client, read_state or await state_reader(client))
+    header, sealed = await _verify_seal(path, client, read_state or await state_reader(client))
     if sealed is None:
-        raise HashMismatch(f"the ledger has no hash of this record, in {first['object']}", field=str(path))
+        raise HashMismatch(f"the ledger has no hash of this record, in {header['object']}", field=str(path))
     actions = number = 0
     with path.open("rb") as file:
         for number, line in enumerate(file, 1):
-            if number <= sealed["lines"] and (said := _entry(line, path, number).get("action")):
-                if said not in await _actions_beside(said, first["agent"], client):
+            if number <= sealed["lines"] and (claimed := _parse_line(line, path, number).get("action")):
+                if claimed not in await _actions_in_block(claimed, header["agent"], client):
                     raise HashMismatch("the ledger has no such action", field=f"{path}, line {number}")
                 actions += 1
     unsealed = number - sealed["lines"]
-    return {"agent": first["agent"], "object": first["object"], **sealed, "actions": actions, "unsealed": unsealed}
+    return {"agent": header["agent"], "object": header["object"], **sealed, "actions": actions, "unsealed": unsealed}
 
 
-async def _actions_beside(said: Any, agent: str, client: WorldSource) -> list[dict[str, Any]]:
+async def _actions_in_block(claimed: Any, agent: str, client: WorldSource) -> list[dict[str, Any]]:
     """Return an agent's actions, in transcript form, from the block at the height that ``claimed`` names."""
-    height = said.get("height") if isinstance(said, dict) else None
+    height = claimed.get("height") if isinstance(claimed, dict) else None
     actions = (await client.block(height)).batch.actions if type(height) is int and height > 0 else ()
     return [
         {
-            "id": it.action_id,
+            "id": action.action_id,
             "height": height,
-            "kind": it.action_kind,
-            "payload": document(decode_value(it.payload_cbor)),
+            "kind": action.action_kind,
+            "payload": document(decode_value(action.payload_cbor)),
         }
-        for it in actions
-        if it.actor_id == agent
+        for action in actions
+        if action.actor_id == agent
     ]
 
 
-async def _seal_of(
+async def _verify_seal(
     path: Path, client: WorldSource, read_state: StateReader
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """Verify a transcript against its seal, and return its first line and the seal, or None if it is not sealed.
@@ -184,25 +191,25 @@ async def _seal_of(
     Raises HashMismatch if the sealed lines differ, and WrongWorld if the transcript belongs to another world.
     """
     with path.open("rb") as file:
-        first = _entry(line := file.readline(), path, 1)
-        if not all(isinstance(first.get(name), str) for name in ("agent", "genesis_hash", "object")):
+        header = _parse_line(line := file.readline(), path, 1)
+        if not all(isinstance(header.get(name), str) for name in ("agent", "genesis_hash", "object")):
             raise HashMismatch("is no record of `agentworld mcp`, or has lost its first line", field=str(path))
-        if first["genesis_hash"] != genesis_hash(await client.genesis()):
+        if header["genesis_hash"] != genesis_hash(await client.genesis()):
             raise WrongWorld("is a record of another world", field=str(path), remedy="use a folder for each world")
-        found: Any = await read_state(f"object/{first['object']}")
-        if found is None:
-            return first, None
-        sealed, hashed = found["data"] if isinstance(found["data"], dict) else {}, blake3(line)
+        seal_object: Any = await read_state(f"object/{header['object']}")
+        if seal_object is None:
+            return header, None
+        sealed, hasher = seal_object["data"] if isinstance(seal_object["data"], dict) else {}, blake3(line)
         count = sealed["lines"] if isinstance(sealed.get("lines"), int) else 0
         for _, line in zip(range(1, count), file, strict=False):
-            hashed.update(line)
-    if not count or (found["owner"], sealed.get("hash")) != (first["agent"], hashed.hexdigest()):
-        says = f"its first {count} lines are not those that {found['owner']} has sealed in {first['object']}"
-        raise HashMismatch(says, field=str(path), remedy="use the file as it was written")
-    return first, {"lines": count, "hash": sealed["hash"]}
+            hasher.update(line)
+    if not count or (seal_object["owner"], sealed.get("hash")) != (header["agent"], hasher.hexdigest()):
+        message = f"its first {count} lines are not those that {seal_object['owner']} has sealed in {header['object']}"
+        raise HashMismatch(message, field=str(path), remedy="use the file as it was written")
+    return header, {"lines": count, "hash": sealed["hash"]}
 
 
-def _entry(line: bytes, path: Path, number: int) -> dict[str, Any]:
+def _parse_line(line: bytes, path: Path, number: int) -> dict[str, Any]:
     try:
         return dict(json.loads(line))
     except (ValueError, TypeError):

@@ -10,8 +10,8 @@ import pytest
 from agentworld.testing import call
 from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
-from agentworld_client.mcp.player import Watch, told
-from agentworld_client.mcp.transcript import Record
+from agentworld_client.mcp.player import WorldView, describe_event
+from agentworld_client.mcp.transcript import Transcript
 from agentworld_core.errors import Unauthorized
 from agentworld_core.signing import Ed25519Signer
 
@@ -75,7 +75,7 @@ def test_rules_refuse_hear_and_remove(town, native):
     bob.act("town.spend")
     world.step(ms=1000)
     assert (world.rows("town", "people"), world.value("agent/bob")) == ({}, None)
-    said = [told(event) for event in world.events("agent.left")]
+    said = [describe_event(event) for event in world.events("agent.left")]
     assert said == ['"ada" left the world', '"bob" was removed by "town": "starved"']
     with pytest.raises(ActionNotTaken, match="has left the world"):
         bob.act("town.spend")
@@ -103,7 +103,7 @@ async def test_rules_and_models_do_not_find_helpers(town):
         world.connect(agent="ada") as me,
     ):
         await dev.register()
-        await (watch := Watch([me])).start()
+        await (watch := WorldView([me])).start()
         assert (await me.act("town.count")).results["town"] == [["ada"], ["ada"]]
         assert "You are alone." in await watch.players["ada"].look()
     assert [*world.rows("town", "people")] == ["ada"]
@@ -128,9 +128,9 @@ async def test_a_program_leaves_and_its_name_stays_its_own():
 async def test_a_model_that_is_removed_wakes_and_is_told_so(town, tmp_path):
     world = World(town)
     async with world.connect(agents=["ada", "bob"]) as (ada, bob):
-        await (watch := Watch([ada, bob])).start()
+        await (watch := WorldView([ada, bob])).start()
         following = asyncio.create_task(watch.follow(lambda: asyncio.sleep(0)))
-        record = Record(tmp_path / "ada.jsonl", ada)
+        record = Transcript(tmp_path / "ada.jsonl", ada)
         try:
             await record.begin()
             await ada.act("town.spend")

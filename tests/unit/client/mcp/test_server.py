@@ -18,7 +18,7 @@ from agentworld import world as worlds
 from agentworld.world import World
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.mcp import server as mcp_server
-from agentworld_client.mcp.player import KEPT, Player, quoted
+from agentworld_client.mcp.player import MAX_UNREAD_MESSAGES, Player, quoted
 from agentworld_client.mcp.server import serving
 from agentworld_client.mcp.transcript import check
 from agentworld_core.errors import HashMismatch, InvalidField, WrongWorld
@@ -191,11 +191,13 @@ async def test_messages_are_shown_once_also_over_restarts_and_a_mailbox_never_fi
             receipts = world.step(bob.action("message.send", to="ada", body="more") for _ in range(100))
             assert all(receipt.ok for receipt in receipts)
             if rules == 1:  # whose mailboxes make no room themselves
-                await eventually(lambda: (box := world.value("agent/ada"))["mail_next"] - box["mail_first"] <= KEPT)
+                await eventually(
+                    lambda: (box := world.value("agent/ada"))["mail_next"] - box["mail_first"] <= MAX_UNREAD_MESSAGES
+                )
             else:
                 await call("agent_move", to=[0, 0])  # so that the server has seen them
         assert rules == 1 or len(world.events("mailbox.cleared")) == 2, "only what was read is cleared"
-        assert f"{600 - KEPT} old messages are gone unread." in await call("look")
+        assert f"{600 - MAX_UNREAD_MESSAGES} old messages are gone unread." in await call("look")
     assert not world.events("action.rejected")
 
 
