@@ -1,1 +1,1 @@
-"""Clocks, files and operating-system errors."""
+"""Internal helpers for clocks, files, text and operating system errors."""

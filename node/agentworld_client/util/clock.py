@@ -1,7 +1,7 @@
-"""Clocks: wall time of the machine, world time, which never goes back, and monotonic time for how long something lasts.
+"""Wall-clock time, monotonic time for durations, and world time, which never goes backward.
 
-People and NTP set clocks back. A world whose blocks come from a clock that was ahead keeps their time until the clock
-has caught up, so whatever depends on the time of blocks is compared with ``world_ms``.
+Administrators and NTP can set a clock back. If a world's blocks were stamped by a clock that was ahead, its time stands
+still until the wall clock catches up. Compare block timestamps with ``world_ms`` for that reason.
 """
 
 from __future__ import annotations
@@ -10,40 +10,46 @@ import datetime
 import time
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:  # who only wants to know the time need not import what a ledger is made of
+if TYPE_CHECKING:  # reading the time should not import the ledger
     from agentworld_core.ledger.chain import ChainState
 
 _LAST_SECOND = int(datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC).timestamp())
 
 
 def unix_ms() -> int:
-    """Returns the milliseconds since 1970 by this machine's clock."""
+    """Return the wall-clock time in milliseconds since the Unix epoch."""
     return time.time_ns() // 1_000_000
 
 
 def monotonic_ms() -> int:
-    """Returns milliseconds that only ever grow, from a start of their own: for how long something has lasted."""
+    """Return a monotonic time in milliseconds, for measuring durations. Its origin is arbitrary."""
     return time.monotonic_ns() // 1_000_000
 
 
 def lease_time() -> str:
-    """Returns the present time as Lease objects have it."""
+    """Return the current time in the format of a Kubernetes Lease: RFC 3339 in UTC, with microseconds."""
     return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def moment_text(milliseconds: int) -> str:
-    """Returns a moment for people; in UTC, because the nodes of a world may be anywhere."""
+    """Format a Unix time in milliseconds for display. It uses UTC, because nodes may be in any time zone."""
     return datetime.datetime.fromtimestamp(milliseconds / 1000, datetime.UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def timestamp(milliseconds: int) -> str:
-    """Returns a time as Kubernetes writes it, in whole seconds; what a node says may lie behind the last year."""
+    """Format a Unix time in milliseconds as a Kubernetes timestamp, in whole seconds.
+
+    Times after the year 9999, which a faulty node may report, are clamped.
+    """
     moment = datetime.datetime.fromtimestamp(min(milliseconds // 1000, _LAST_SECOND), tz=datetime.UTC)
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def parse_time(text: str) -> int | None:
-    """Returns the milliseconds since 1970 of a time such as ``2026-01-31T12:00:00Z``, None for other text."""
+    """Parse a time such as ``2026-01-31T12:00:00Z`` into Unix milliseconds.
+
+    Returns None if the text is not an ISO 8601 time with a time zone.
+    """
     try:
         parsed = datetime.datetime.fromisoformat(text)
     except ValueError:
@@ -52,5 +58,5 @@ def parse_time(text: str) -> int | None:
 
 
 def world_ms(chain: ChainState) -> int:
-    """Returns the time that the next block would have if it were made here and now."""
+    """Return the world time in milliseconds: the wall-clock time, but never less than the latest block's time."""
     return max(unix_ms(), chain.time_ms)

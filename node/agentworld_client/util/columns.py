@@ -1,4 +1,4 @@
-"""Flat rows that combine our columns with the fields that a user has named."""
+"""Build flat table rows from built-in columns, such as the height, and user-defined fields."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 RowParts = tuple[Mapping[str, Any], Mapping[str, Any]]
-"""Our columns of one row, and the user's fields."""
+"""The built-in columns and the user-defined fields of one row."""
 
 
 def merge_columns(parts: Iterable[RowParts], *, prefix: str) -> list[dict[str, Any]]:
-    """Return flat rows in which no value is lost.
+    """Merge the built-in columns and user-defined fields of each row into one dict, without losing a value.
 
-    A field keeps its name, because programs read it by that name. If it hides a different value of one of our columns
-    in any row, all rows also get that column with the prefix, so that one column has one meaning in the whole table.
+    A field keeps its name, because programs read it by that name. If it hides a different value of a built-in column in
+    any row, all rows also get that column with the prefix, so that one column has one meaning in the whole table.
     """
     rows = list(parts)
     hidden = dict.fromkeys(
@@ -40,5 +40,5 @@ def as_fields(value: Any) -> Mapping[str, Any]:
 
 
 def _differ(first: Any, second: Any) -> bool:
-    # A comparison of NumPy arrays has no truth value, and == takes True for 1.
+    # == has no truth value for NumPy arrays, and treats True and 1 as equal.
     return first is not second and repr(first) != repr(second)

@@ -8,15 +8,18 @@ from typing import Any
 
 
 def need_extra(extra: str, *modules: str) -> None:
-    """Ends the program with one sentence and exit code 1 unless these modules of an extra are installed."""
+    """Exit with code 1 and an installation hint, unless all ``modules`` of the package extra are installed."""
     if missing := [module for module in modules if find_spec(module) is None]:
         says = f"this program needs packages that are not installed ({', '.join(missing)})"
         sys.exit(f"error: {says}; install them{how_to_install(extra)}")
 
 
 def how_to_install(extra: str) -> str:
-    """Returns the command that takes an extra from where this package came from: no index has it."""
-    import json  # like the others here: they take longer to import than to find that nothing is missing
+    """Return the end of an error message, with the command that installs an extra of this package.
+
+    The package is not on any index, so the command uses the source from which it was installed.
+    """
+    import json  # imported lazily, like the others here, to keep startup fast
     from importlib import metadata
 
     package = next(iter(metadata.distributions(name="agent-world")), None)
@@ -27,14 +30,14 @@ def how_to_install(extra: str) -> str:
 
 
 def _from_same(source: dict[str, Any], extra: str) -> str:
-    """Returns an extra as pip takes it, of exactly what is installed; the source is described as in PEP 610."""
+    """Return the pip arguments for an extra of exactly the installed version. ``source`` is its PEP 610 record."""
     from urllib.request import url2pathname
 
     url = source["url"]
     if source.get("dir_info", {}).get("editable"):
         return f'--editable "{url2pathname(url.removeprefix("file://"))}[{extra}]"'
     if "vcs_info" in source:
-        # The commit, as a branch may have moved on since.
+        # Use the commit, because a branch may have moved since the installation.
         url = f"{source['vcs_info']['vcs']}+{url}@{source['vcs_info']['commit_id']}"
     if "subdirectory" in source:
         url += f"#subdirectory={source['subdirectory']}"
@@ -42,7 +45,7 @@ def _from_same(source: dict[str, Any], extra: str) -> str:
 
 
 def native_notice() -> str:
-    """Returns what nodes lack without agent-world-native, and the command that installs it; empty where it is used."""
+    """Return a notice that explains why the Rust extension is unused and how to install it, or "" if it is in use."""
     from agentworld_core.native import why_unused
 
     if not why_unused:
@@ -52,16 +55,16 @@ def native_notice() -> str:
 
 
 def libp2p_notice() -> str:
-    """Returns that libp2p is missing, and the command that installs it; empty where it is there."""
+    """Return a notice that libp2p is missing, with the command that installs it, or "" if it is installed."""
     if find_spec("libp2p"):
         return ""
-    # Not the extra: pip would take all that libp2p asks for, which needs a compiler (pyproject.toml).
+    # Installing the extra would pull in all dependencies of libp2p, which need a compiler (see pyproject.toml).
     used = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
     return f"libp2p is not installed; install it: {pip_install()} {used} && {pip_install()} --no-deps libp2p==0.8.1"
 
 
 def pip_install() -> str:
-    """Returns the command that installs into this environment; a plain `pip` may be that of another one."""
+    """Return the command that installs packages into this Python environment. A plain ``pip`` may target another."""
     import shlex
     import shutil
     from pathlib import Path

@@ -1,4 +1,4 @@
-"""Atomic and durable file writes."""
+"""Atomic and durable file writes, and the location of the user's data directory."""
 
 from __future__ import annotations
 
@@ -12,16 +12,20 @@ from typing import BinaryIO
 
 
 def user_folder() -> Path:
-    """Returns where this user's worlds and keys of agents are; of one without a home, such as a service, /var/lib's."""
+    """Return the directory for this user's worlds and agent keys.
+
+    It is ``agentworld`` in XDG_DATA_HOME or ``~/.local/share``, or in ``/var/lib`` for a user without a home directory,
+    such as a service account.
+    """
     home = os.path.expanduser("~")
     share = os.environ.get("XDG_DATA_HOME") or ("/var/lib" if home == "~" else f"{home}/.local/share")
     return Path(share) / "agentworld"
 
 
 def write_whole(path: Path, data: bytes, *, mode: int = 0o666, replace: bool = True) -> None:
-    """Makes a file hold these bytes, durably, or leaves what was there; raises OSError.
+    """Write a file atomically and durably, so that it has either the old or the new content. Raise OSError.
 
-    With ``replace`` False an existing file is refused with FileExistsError.
+    With ``replace=False``, an existing file raises FileExistsError.
     """
     with written_whole(path, mode=mode, replace=replace) as file:
         file.write(data)
@@ -29,10 +33,10 @@ def write_whole(path: Path, data: bytes, *, mode: int = 0o666, replace: bool = T
 
 @contextmanager
 def written_whole(path: Path, *, mode: int = 0o666, replace: bool = True, durable: bool = True) -> Iterator[BinaryIO]:
-    """Yields a file that gets its name when everything is written, and is removed otherwise; raises OSError.
+    """Yield a temporary file that is moved to ``path`` if the ``with`` block succeeds, and deleted otherwise.
 
-    With ``replace`` False an existing file is refused with FileExistsError. A file that is not ``durable`` may be
-    damaged after a power cut.
+    Raises OSError. With ``replace=False``, an existing file raises FileExistsError. With ``durable=False``, nothing is
+    synced, so the file may be damaged after a power failure.
     """
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
@@ -53,7 +57,7 @@ def written_whole(path: Path, *, mode: int = 0o666, replace: bool = True, durabl
 
 
 def sync_file(descriptor: int) -> None:
-    """Return when an open file or directory is on the disk. Raise OSError."""
+    """Flush an open file or directory to stable storage. Raise OSError."""
     import fcntl  # here, so that clients can import this module on Windows
 
     # On macOS, fsync leaves the data in the cache of the disk, where a power cut loses it.
@@ -69,7 +73,7 @@ def sync_file(descriptor: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Returns when the names in a folder are on the disk, which syncing a file does not do; raises OSError."""
+    """Flush a directory's entries to stable storage, which syncing its files does not do. Raise OSError."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_file(descriptor)

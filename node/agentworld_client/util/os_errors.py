@@ -1,4 +1,4 @@
-"""Messages for operating system errors: cause, place and remedy."""
+"""Translate operating system errors into messages with a cause, a path and a remedy."""
 
 from __future__ import annotations
 
@@ -37,31 +37,38 @@ _REMEDIES = {
 
 
 class SystemRefused(NotAvailable):
-    """The operating system refused something that a node needs."""
+    """The operating system denied a resource or operation that a node needs."""
 
     code = "system_refused"
 
 
 def reason_of(error: OSError) -> str:
-    """Returns what the operating system says, without what libraries add to it."""
-    number = error.errno or 0  # that of a name which is not found is negative, and has a text of its own
+    """Return the operating system's own text for an error, without the details that libraries add."""
+    number = error.errno or 0  # DNS errors have a negative number and their own text
     return os.strerror(number) if number > 0 else error.strerror or str(error) or type(error).__name__
 
 
 def remedy_of(error: OSError) -> str | None:
-    """Returns what helps against an error of the operating system, as far as that is known."""
+    """Return advice for fixing an operating system error, or None if there is none for its errno."""
     return _REMEDIES.get(error.errno or 0)
 
 
 def system_refused(error: OSError, doing: str = "", *, path: Path | None = None) -> SystemRefused:
-    """Returns the error in our words, with its file; ``path`` is the one that people know, where that is another."""
+    """Convert an OSError into SystemRefused, with its cause, path and remedy.
+
+    ``doing`` is a prefix for the message, such as "cannot read the key". ``path`` replaces the error's own filename,
+    for example if that is a temporary file that the user does not know.
+    """
     says = f"{doing}: {reason_of(error)}" if doing else reason_of(error)
     place = path or error.filename
     return SystemRefused(says, field=None if place is None else "path", value=place, remedy=remedy_of(error))
 
 
 def explained(error: Exception, doing: str = "", *, path: Path) -> AgentWorldError:
-    """Returns any error as one of ours."""
+    """Convert any exception into an AgentWorldError. One that already is of that type is returned unchanged.
+
+    ``doing`` is a prefix for the message. ``path`` is reported for an OSError without a filename.
+    """
     if isinstance(error, AgentWorldError):
         return error
     if isinstance(error, OSError):
@@ -71,25 +78,31 @@ def explained(error: Exception, doing: str = "", *, path: Path) -> AgentWorldErr
 
 
 def raise_open_files() -> None:
-    """Lets this process open as many files as it may: the usual 1,024 are kept low for programs that use ``select``."""
+    """Raise this process's soft limit of open files to the hard limit.
+
+    The usual soft limit of 1,024 exists only for programs that use ``select``.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # macOS calls it unlimited, and may refuse more than its OPEN_MAX.
+    # macOS reports an unlimited hard limit, but may reject a value above its OPEN_MAX.
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard, hard))
 
 
 class LoopErrors:
-    """Handles exceptions of an event loop: a line a minute for what the system refuses, none for clients that leave."""
+    """An asyncio exception handler that keeps expected errors from flooding the log.
+
+    A repeated operating system error is logged once a minute, and a client's disconnect only at debug level.
+    """
 
     def __init__(self) -> None:
         self._told_at: dict[str, float] = {}
 
     def handle(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Is called by the loop; any other error is logged as usual."""
+        """Log an exception that the event loop reports. Unexpected errors go to the loop's default handler."""
         error, doing = context.get("exception"), str(context.get("message"))
         if isinstance(error, ConnectionError):
             log.debug("%s: %s", doing, error)
         elif isinstance(error, OSError):
-            # While no connection can be taken, the loop says so hundreds of times a second.
+            # While it cannot accept connections, the loop reports the same error hundreds of times a second.
             now, says = loop.time(), str(system_refused(error, doing))
             if now - self._told_at.get(says, -QUIET_SECONDS) >= QUIET_SECONDS:
                 self._told_at = {says: now}

@@ -1,4 +1,4 @@
-"""Remove passwords and the secrets of links from messages, which end up in logs and bug reports.
+"""Remove passwords and the secrets of invitation links from messages, which end up in logs and bug reports.
 
 The command line prints every error through this module, including the error that Python has no ``ssl``. It must
 therefore not import the HTTP client.
@@ -10,10 +10,10 @@ import re
 
 
 def without_credentials(url: str) -> str:
-    """Return a URL, or several with commas between them, without passwords and the secrets of links."""
+    """Remove passwords and the secrets of invitation links from a URL, or from several separated by commas."""
     return re.sub("/invite/[^/,]+", "/invite/…", re.sub("//[^/?#]*@", "//", url))
 
 
 def redact_urls(text: str) -> str:
-    """Remove passwords and the secrets of links from every URL in a text."""
+    """Remove passwords and the secrets of invitation links from every URL in a text."""
     return re.sub(r"""[^\s'"]+""", lambda word: without_credentials(word[0]) if ":" in word[0] else word[0], text)
