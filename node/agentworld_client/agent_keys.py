@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentworld_client.keys import generate, load, save
-from agentworld_client.util.files import user_folder
+from agentworld_client.util.files import user_data_dir
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.fork_state import embedded_state
@@ -20,7 +20,7 @@ def kept(agent: str, genesis: Genesis) -> Ed25519Signer:
     """
     world = f"{check_id(genesis.world_id, field='world_id')}-{genesis_hash(genesis)[:12]}"
     # World names have no dots, so this directory cannot collide with the data directory of a world.
-    path = user_folder() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"
+    path = user_data_dir() / ".agents" / world / f"{check_id(agent, field='agent')}.pem"
     if not path.exists():
         try:
             save(_find_inherited_key(agent, genesis) or generate(), path)
@@ -35,5 +35,5 @@ def _find_inherited_key(agent: str, genesis: Genesis) -> Ed25519Signer | None:
     state = None if embedded_state(genesis) is None else genesis_state(genesis)
     if state is None or (record := AgentRecord.read(state, agent) or LeftRecord.read(state, agent)) is None:
         return None
-    signers = map(load, sorted((user_folder() / ".agents").glob(f"*/{agent}.pem")))
+    signers = map(load, sorted((user_data_dir() / ".agents").glob(f"*/{agent}.pem")))
     return next((signer for signer in signers if signer.public_key == record.public_key), None)

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
 
@@ -42,7 +42,7 @@ def save(signer: Ed25519Signer, path: Path | str, *, overwrite: bool = False) ->
     path = Path(path)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_whole(path, signer.pem(), mode=0o600, replace=overwrite)
+        write_atomically(path, signer.pem(), mode=0o600, replace=overwrite)
     except FileExistsError as error:
         raise InvalidField("exists already", field=str(path), remedy="choose another name") from error
     except OSError as error:

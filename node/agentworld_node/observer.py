@@ -21,7 +21,7 @@ from aiohttp import web
 
 from agentworld_client import keys
 from agentworld_client.util.extras import libp2p_notice
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
@@ -313,6 +313,6 @@ def configure(
 
 def _write(path: Path, data: bytes) -> None:
     try:
-        write_whole(path, data)
+        write_atomically(path, data)
     except OSError as error:
         raise system_refused(error, "the observer cannot keep its data", path=path) from error

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 
 from agentworld.modules import engine
 from agentworld_client.audit.archive import BLOCK_LIMIT, ArchiveSource
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Genesis
@@ -72,8 +72,8 @@ async def show(recording: Recording, port: int, ready: Callable[[str], None]) ->
             raise _no_recording()
         with TemporaryDirectory(prefix="agentworld-show-") as name:
             config = configure(Path(name), genesis.world_id, (), http_host="127.0.0.1", http_port=port, replay=True)
-            write_whole(Path(config.genesis_file), encode(genesis))
-            write_whole(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))  # it waits for no beat
+            write_atomically(Path(config.genesis_file), encode(genesis))
+            write_atomically(Path(name, HOLD_FILE), encoded(Hold(paused=True, recording=True)))  # it waits for no beat
             node = _Player(config, sandbox=engine(), files=UnsyncedFiles())
             listens = asyncio.Event()
 

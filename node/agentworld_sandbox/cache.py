@@ -13,7 +13,7 @@ import os
 import stat
 from pathlib import Path
 
-from agentworld_client.util.files import written_whole
+from agentworld_client.util.files import atomic_writer
 from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import digest
@@ -89,7 +89,7 @@ class NativeCache:
 
     def _write(self, path: Path, content: bytes) -> None:
         # Not synced: a file that a crash has torn does not have the hash that it begins with.
-        with written_whole(path, mode=0o600, durable=False) as file:
+        with atomic_writer(path, mode=0o600, durable=False) as file:
             file.write(content)
 
     def _make_room(self, size: int) -> None:

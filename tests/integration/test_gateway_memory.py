@@ -26,7 +26,7 @@ import aiohttp
 import pytest
 
 from agentworld_client.submit import Agent
-from agentworld_client.util.os_errors import raise_open_files
+from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.codec import encode
 from agentworld_core.messages import Actions
 from agentworld_node.api.connections import MAX_CONNECTIONS
@@ -184,5 +184,5 @@ async def measure(folder: Path, data: Any) -> int:
 @pytest.mark.long
 @pytest.mark.parametrize("content", OBJECT_DATA)
 async def test_a_gateway_stays_below_the_memory_limit_of_the_example(tmp_path: Path, content: str) -> None:
-    raise_open_files()
+    raise_open_file_limit()
     assert await measure(tmp_path, OBJECT_DATA[content]) < LIMIT_MIB

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, ClassVar, TypeVar
 
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.util.files import written_whole
+from agentworld_client.util.files import atomic_writer
 from agentworld_core.codec import decode
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, TooLarge
 from agentworld_core.hashing import ContentHasher
@@ -177,7 +177,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
     if path.exists():
         raise InvalidField("exists already", field="file", value=path, remedy="take another name")
     try:
-        with written_whole(path) as file:
+        with atomic_writer(path) as file:
             yield file
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field="file", value=path) from error

@@ -16,7 +16,7 @@ from typing import Any
 from agentworld_client.audit.checkpoint import chain_before, prove_genesis
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import Tip, WorldSource
-from agentworld_client.util.files import written_whole
+from agentworld_client.util.files import atomic_writer
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
@@ -107,7 +107,7 @@ class BundleStore:
     def put(self, bundle: BlockBundle) -> None:
         """Write a block to the cache."""
         # No fsync is needed: a block that a power failure has damaged is fetched again.
-        with _store_errors(self._folder), written_whole(self._path(bundle.block.height), durable=False) as file:
+        with _store_errors(self._folder), atomic_writer(self._path(bundle.block.height), durable=False) as file:
             file.write(encode(bundle))
 
     def forget(self, height: int) -> None:

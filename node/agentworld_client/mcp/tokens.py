@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agentworld_client.agent import ConnectedAgent
-from agentworld_client.util.files import user_folder, write_whole
+from agentworld_client.util.files import user_data_dir, write_atomically
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import check_id
@@ -37,7 +37,7 @@ def renew_token(agent: ConnectedAgent) -> None:
     path = _secret_path(agent)
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_whole(path, secrets.token_hex(32).encode(), mode=0o600)
+        write_atomically(path, secrets.token_hex(32).encode(), mode=0o600)
     except OSError as error:
         raise system_refused(error, f"cannot store the token secret of {agent.id}", path=path) from error
 
@@ -57,4 +57,4 @@ async def create_secret_if_new(agent: ConnectedAgent) -> None:
 
 def _secret_path(agent: ConnectedAgent) -> Path:
     # World names have no dots, so this directory cannot collide with the data directory of a world.
-    return user_folder() / ".mcp-secrets" / f"{check_id(agent.id, field='agent')}-{agent.agent.signer.key_id}"
+    return user_data_dir() / ".mcp-secrets" / f"{check_id(agent.id, field='agent')}-{agent.agent.signer.key_id}"

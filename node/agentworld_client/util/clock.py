@@ -31,7 +31,7 @@ def lease_time() -> str:
     return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
-def moment_text(milliseconds: int) -> str:
+def format_utc(milliseconds: int) -> str:
     """Format a Unix time in milliseconds for display. It uses UTC, because nodes may be in any time zone."""
     return datetime.datetime.fromtimestamp(milliseconds / 1000, datetime.UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 

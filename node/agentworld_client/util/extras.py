@@ -10,8 +10,8 @@ from typing import Any
 def need_extra(extra: str, *modules: str) -> None:
     """Exit with code 1 and an installation hint, unless all ``modules`` of the package extra are installed."""
     if missing := [module for module in modules if find_spec(module) is None]:
-        says = f"this program needs packages that are not installed ({', '.join(missing)})"
-        sys.exit(f"error: {says}; install them{how_to_install(extra)}")
+        message = f"this program needs packages that are not installed ({', '.join(missing)})"
+        sys.exit(f"error: {message}; install them{how_to_install(extra)}")
 
 
 def how_to_install(extra: str) -> str:
@@ -26,10 +26,10 @@ def how_to_install(extra: str) -> str:
     source = package.read_text("direct_url.json") if package else None
     if source is None:
         return f', in a checkout of agent-world: {pip_install()} ".[{extra}]"'
-    return f": {pip_install()} {_from_same(json.loads(source), extra)}"
+    return f": {pip_install()} {_requirement_for(json.loads(source), extra)}"
 
 
-def _from_same(source: dict[str, Any], extra: str) -> str:
+def _requirement_for(source: dict[str, Any], extra: str) -> str:
     """Return the pip arguments for an extra of exactly the installed version. ``source`` is its PEP 610 record."""
     from urllib.request import url2pathname
 
@@ -59,8 +59,8 @@ def libp2p_notice() -> str:
     if find_spec("libp2p"):
         return ""
     # Installing the extra would pull in all dependencies of libp2p, which need a compiler (see pyproject.toml).
-    used = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
-    return f"libp2p is not installed; install it: {pip_install()} {used} && {pip_install()} --no-deps libp2p==0.8.1"
+    dependencies = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
+    return f"libp2p is not installed; install it: {pip_install()} {dependencies} && {pip_install()} --no-deps libp2p==0.8.1"
 
 
 def pip_install() -> str:

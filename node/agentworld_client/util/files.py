@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 
-def user_folder() -> Path:
+def user_data_dir() -> Path:
     """Return the directory for this user's worlds and agent keys.
 
     It is ``agentworld`` in XDG_DATA_HOME or ``~/.local/share``, or in ``/var/lib`` for a user without a home directory,
@@ -22,17 +22,17 @@ def user_folder() -> Path:
     return Path(share) / "agentworld"
 
 
-def write_whole(path: Path, data: bytes, *, mode: int = 0o666, replace: bool = True) -> None:
+def write_atomically(path: Path, data: bytes, *, mode: int = 0o666, replace: bool = True) -> None:
     """Write a file atomically and durably, so that it has either the old or the new content. Raise OSError.
 
     With ``replace=False``, an existing file raises FileExistsError.
     """
-    with written_whole(path, mode=mode, replace=replace) as file:
+    with atomic_writer(path, mode=mode, replace=replace) as file:
         file.write(data)
 
 
 @contextmanager
-def written_whole(path: Path, *, mode: int = 0o666, replace: bool = True, durable: bool = True) -> Iterator[BinaryIO]:
+def atomic_writer(path: Path, *, mode: int = 0o666, replace: bool = True, durable: bool = True) -> Iterator[BinaryIO]:
     """Yield a temporary file that is moved to ``path`` if the ``with`` block succeeds, and deleted otherwise.
 
     Raises OSError. With ``replace=False``, an existing file raises FileExistsError. With ``durable=False``, nothing is
@@ -51,7 +51,7 @@ def written_whole(path: Path, *, mode: int = 0o666, replace: bool = True, durabl
         else:
             os.link(temporary, path)
         if durable:
-            sync_folder(path.parent)
+            sync_directory(path.parent)
     finally:
         temporary.unlink(missing_ok=True)
 
@@ -72,7 +72,7 @@ def sync_file(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
-def sync_folder(folder: Path) -> None:
+def sync_directory(folder: Path) -> None:
     """Flush a directory's entries to stable storage, which syncing its files does not do. Raise OSError."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:

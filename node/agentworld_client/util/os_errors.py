@@ -14,25 +14,25 @@ from agentworld_core.errors import AgentWorldError, NotAvailable
 
 log = logging.getLogger(__name__)
 
-QUIET_SECONDS = 60.0
+LOG_INTERVAL_SECONDS = 60.0
 
-_RIGHTS = "give the user who runs this the right to it"
-_OPEN_FILES = "raise the limit of open files (ulimit -n)"
-_ADDRESS = "use an address that this machine has, or 0.0.0.0 for all of them"
-_ROOM = "free space or enlarge the volume"
+_PERMISSION_REMEDY = "give the user who runs this the right to it"
+_OPEN_FILES_REMEDY = "raise the limit of open files (ulimit -n)"
+_ADDRESS_REMEDY = "use an address that this machine has, or 0.0.0.0 for all of them"
+_SPACE_REMEDY = "free space or enlarge the volume"
 _REMEDIES = {
-    errno.EACCES: _RIGHTS,
-    errno.EPERM: _RIGHTS,
+    errno.EACCES: _PERMISSION_REMEDY,
+    errno.EPERM: _PERMISSION_REMEDY,
     errno.EROFS: "mount it so that it can be written to",
-    errno.EMFILE: _OPEN_FILES,
-    errno.ENFILE: _OPEN_FILES,
-    errno.ENOSPC: _ROOM,
-    errno.EDQUOT: _ROOM,
+    errno.EMFILE: _OPEN_FILES_REMEDY,
+    errno.ENFILE: _OPEN_FILES_REMEDY,
+    errno.ENOSPC: _SPACE_REMEDY,
+    errno.EDQUOT: _SPACE_REMEDY,
     errno.ENOMEM: "free memory",
     errno.EAGAIN: "raise the limit of processes (ulimit -u)",
     errno.EADDRINUSE: "choose another port, or stop what uses it",
-    errno.EADDRNOTAVAIL: _ADDRESS,
-    errno.EAFNOSUPPORT: _ADDRESS,
+    errno.EADDRNOTAVAIL: _ADDRESS_REMEDY,
+    errno.EAFNOSUPPORT: _ADDRESS_REMEDY,
 }
 
 
@@ -59,12 +59,14 @@ def system_refused(error: OSError, doing: str = "", *, path: Path | None = None)
     ``doing`` is a prefix for the message, such as "cannot read the key". ``path`` replaces the error's own filename,
     for example if that is a temporary file that the user does not know.
     """
-    says = f"{doing}: {reason_of(error)}" if doing else reason_of(error)
-    place = path or error.filename
-    return SystemRefused(says, field=None if place is None else "path", value=place, remedy=remedy_of(error))
+    message = f"{doing}: {reason_of(error)}" if doing else reason_of(error)
+    reported_path = path or error.filename
+    return SystemRefused(
+        message, field=None if reported_path is None else "path", value=reported_path, remedy=remedy_of(error)
+    )
 
 
-def explained(error: Exception, doing: str = "", *, path: Path) -> AgentWorldError:
+def as_agentworld_error(error: Exception, doing: str = "", *, path: Path) -> AgentWorldError:
     """Convert any exception into an AgentWorldError. One that already is of that type is returned unchanged.
 
     ``doing`` is a prefix for the message. ``path`` is reported for an OSError without a filename.
@@ -73,11 +75,11 @@ def explained(error: Exception, doing: str = "", *, path: Path) -> AgentWorldErr
         return error
     if isinstance(error, OSError):
         return system_refused(error, doing, path=error.filename or path)
-    says = f"unexpected {type(error).__name__}: {error}"
-    return AgentWorldError(f"{doing}: {says}" if doing else says)
+    message = f"unexpected {type(error).__name__}: {error}"
+    return AgentWorldError(f"{doing}: {message}" if doing else message)
 
 
-def raise_open_files() -> None:
+def raise_open_file_limit() -> None:
     """Raise this process's soft limit of open files to the hard limit.
 
     The usual soft limit of 1,024 exists only for programs that use ``select``.
@@ -87,14 +89,14 @@ def raise_open_files() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard, hard))
 
 
-class LoopErrors:
+class LoopErrorHandler:
     """An asyncio exception handler that keeps expected errors from flooding the log.
 
     A repeated operating system error is logged once a minute, and a client's disconnect only at debug level.
     """
 
     def __init__(self) -> None:
-        self._told_at: dict[str, float] = {}
+        self._logged_at: dict[str, float] = {}
 
     def handle(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Log an exception that the event loop reports. Unexpected errors go to the loop's default handler."""
@@ -103,9 +105,9 @@ class LoopErrors:
             log.debug("%s: %s", doing, error)
         elif isinstance(error, OSError):
             # While it cannot accept connections, the loop reports the same error hundreds of times a second.
-            now, says = loop.time(), str(system_refused(error, doing))
-            if now - self._told_at.get(says, -QUIET_SECONDS) >= QUIET_SECONDS:
-                self._told_at = {says: now}
-                log.error("%s", says)
+            now, message = loop.time(), str(system_refused(error, doing))
+            if now - self._logged_at.get(message, -LOG_INTERVAL_SECONDS) >= LOG_INTERVAL_SECONDS:
+                self._logged_at = {message: now}
+                log.error("%s", message)
         else:
             loop.default_exception_handler(context)

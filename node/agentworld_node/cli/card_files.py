@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import system_refused
 from agentworld_core.membership.party_cards import CARD, Card, read_card
 from agentworld_core.text_input import decode_text
@@ -26,7 +26,7 @@ def given_card(given: str) -> Card:
 def write_card(made: Card) -> Path:
     file = Path(f"{made.party}.card")
     try:
-        write_whole(file, f"{made.text()}\n".encode())
+        write_atomically(file, f"{made.text()}\n".encode())
     except OSError as error:
         raise system_refused(error, "the card cannot be written", path=file.absolute()) from error
     return file

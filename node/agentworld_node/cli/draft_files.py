@@ -9,7 +9,7 @@ import contextlib
 import shlex
 from pathlib import Path
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
@@ -37,7 +37,7 @@ def write_draft(path: Path, draft: Draft) -> Draft:
             stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
             if stored is not None and stored.is_final and same_document(stored, draft):
                 return stored
-            write_whole(path, draft.encode(), mode=0o600)
+            write_atomically(path, draft.encode(), mode=0o600)
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field=str(path)) from error
     return draft

@@ -16,7 +16,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from agentworld_client.util.os_errors import LoopErrors, raise_open_files
+from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_core.planning.node_config import NodeConfig
 from agentworld_core.text_input import parse_json
@@ -46,7 +46,7 @@ def run_node(config: Path, *, roles: str | None = None, log_level: str = "info",
     """Runs a node until it is stopped, and returns the exit code; an error is printed."""
     import uvloop  # which other commands do without
 
-    raise_open_files()
+    raise_open_file_limit()
     give_memory_back()
     try:
         uvloop.run(_run(config, roles, log_level, drain_seconds))
@@ -86,7 +86,7 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
             running = Node(settings, sandbox=sandbox, startup=progress)
         collect_rarely()
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(LoopErrors().handle)
+        loop.set_exception_handler(LoopErrorHandler().handle)
         loop.add_signal_handler(signal.SIGTERM, partial(running.stop, after_seconds=drain_seconds))
         loop.add_signal_handler(signal.SIGINT, running.stop)
         server = http_server(running)

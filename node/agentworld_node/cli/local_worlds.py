@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from agentworld_client.util.files import user_folder
+from agentworld_client.util.files import user_data_dir
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, NotFound
 from agentworld_core.ids import check_id, is_id
@@ -31,7 +31,7 @@ NOTES = ".known"
 
 def default_base() -> Path:
     """Returns the folder that holds the worlds of this user."""
-    return user_folder()
+    return user_data_dir()
 
 
 def default_folder(reading: Reading) -> Path:

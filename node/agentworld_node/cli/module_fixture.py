@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from pathlib import Path
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
 from agentworld_core.world.modules.state_reader import READABLE, StateReader
@@ -61,7 +61,7 @@ class ModuleWorld:
                 case _:
                     raise InvalidField("must say in ctx whose rows these are, as module_id", field="--input")
             values = {key: value for key, value in {**self._values, **changed}.items() if value is not None}
-            write_whole(self._file, json.dumps(render(values), indent=2, ensure_ascii=False).encode() + b"\n")
+            write_atomically(self._file, json.dumps(render(values), indent=2, ensure_ascii=False).encode() + b"\n")
         except MalformedEncoding as error:
             raise InvalidField("is no map, so nobody knows whose rows these are", field="--input") from error
         except OSError as error:

@@ -12,7 +12,7 @@ import rich.text
 from rich.console import Console
 from rich.text import Text
 
-from agentworld_client.util.clock import moment_text
+from agentworld_client.util.clock import format_utc
 from agentworld_client.util.redaction import redact_urls
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.terminal import visible
@@ -98,7 +98,7 @@ def _cell(value: object) -> Text:
 
 def moment(milliseconds: int) -> str:
     """Returns a moment as people read it, ``-`` for never."""
-    return moment_text(milliseconds) if milliseconds else "-"
+    return format_utc(milliseconds) if milliseconds else "-"
 
 
 def brief_text(value: Any, limit: int = 66) -> str:

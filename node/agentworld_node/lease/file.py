@@ -15,7 +15,7 @@ import os
 import time
 from pathlib import Path
 
-from agentworld_client.util.files import sync_folder
+from agentworld_client.util.files import sync_directory
 from agentworld_client.util.os_errors import reason_of, remedy_of
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
@@ -119,7 +119,7 @@ class FileLeaseStore:
             self._file(version).unlink(missing_ok=True)
             return False
         if durable:
-            sync_folder(self._path.parent)
+            sync_directory(self._path.parent)
         self._clear(versions)
         return True
 

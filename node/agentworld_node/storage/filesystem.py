@@ -1,7 +1,7 @@
 """Files of the stores, behind one class, so that tests can inject disk failures.
 
 Everything raises OSError; the stores turn it into typed errors. Nothing here is durable until ``sync`` (contents) and
-``sync_folder`` (names) have returned.
+``sync_directory`` (names) have returned.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.files import sync_file, sync_folder
+from agentworld_client.util.files import sync_directory, sync_file
 from agentworld_node.storage.errors import FolderLocked, StorageFailed
 
 
@@ -103,7 +103,7 @@ class FileSystem:
 
     def sync_folder(self, path: Path) -> None:
         """Returns when the names in the folder are on the disk."""
-        sync_folder(path)
+        sync_directory(path)
 
     def commit(self, connection: sqlite3.Connection, _path: Path) -> None:
         """Ends a transaction of an SQLite file, which is on the disk as far as the connection's settings say."""

@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from agentworld_client.util.os_errors import explained
+from agentworld_client.util.os_errors import as_agentworld_error
 from agentworld_core.backoff import Backoff
 from agentworld_core.errors import NotAvailable
 from agentworld_node.supervisor.world_dir import write_file
@@ -109,7 +109,7 @@ class NodeProcess:
                 trouble = f"ended with {_ending(code)}: {why}"
             except Exception as error:
                 log.debug("node %s cannot be started", self.node_id, exc_info=True)
-                trouble = f"cannot be started: {explained(error, path=self.log_file.parent)}"
+                trouble = f"cannot be started: {as_agentworld_error(error, path=self.log_file.parent)}"
             if self._stopping.is_set():
                 return
             steady = loop.time() - started > STEADY_SECONDS

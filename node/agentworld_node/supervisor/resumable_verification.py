@@ -16,7 +16,7 @@ from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_client.util.files import user_folder, write_whole
+from agentworld_client.util.files import user_data_dir, write_atomically
 from agentworld_core.codec import decode, decode_value, encode, encode_value
 from agentworld_core.consensus.certificates import round_of
 from agentworld_core.dataclass import dataclass
@@ -46,7 +46,7 @@ async def verify_resumably(
 ) -> None:
     """Verify the blocks up to a height without executing them. Raise the errors of ``Verifier.verify``."""
     verifier = Verifier(await source.genesis(), trusted_genesis=trusted_genesis)
-    path = user_folder() / ".verifying" / verifier.genesis_hash
+    path = user_data_dir() / ".verifying" / verifier.genesis_hash
     position = _load(path)
     if position is not None and 0 < position.height <= up_to and await _resume(verifier, source, position):
         log.warning("resuming after block %d; to verify all blocks again, delete %s", position.height, path)
@@ -92,7 +92,7 @@ def _save(path: Path, verifier: Verifier) -> bool:
     directories = [[encode(entry.directory), entry.effective_height] for entry in chain.directories]
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_whole(path, encode_value([chain.height, chain.block_hash, verifier.report().actions, directories]))
+        write_atomically(path, encode_value([chain.height, chain.block_hash, verifier.report().actions, directories]))
     except OSError as error:
         log.warning("the verification cannot resume after an interruption: %s: %s", path, error.strerror)
         return False

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import NotAvailable
 
 _VALIDITY = datetime.timedelta(days=800)  # Apple's systems accept at most 825 days.
@@ -78,5 +78,5 @@ def _create(file: Path, host: str, now: datetime.datetime) -> x509.Certificate:
         .sign(key, hashes.SHA256())
     )
     private_key = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    write_whole(file, certificate.public_bytes(Encoding.PEM) + private_key, mode=0o600)
+    write_atomically(file, certificate.public_bytes(Encoding.PEM) + private_key, mode=0o600)
     return certificate

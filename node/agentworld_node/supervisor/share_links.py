@@ -12,7 +12,7 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from pathlib import Path
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import reason_of, system_refused
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
@@ -53,7 +53,7 @@ class Invitations:
         try:
             if not wish.off:
                 await self._begin(kept, is_fixed=":" in kept["at"])
-            write_whole(self._file, json.dumps(kept).encode(), mode=0o600)
+            write_atomically(self._file, json.dumps(kept).encode(), mode=0o600)
         except InvalidField:
             if before and not wish.renew:  # a mistyped address does not shut out who is there
                 await self._begin(before, is_fixed=True)

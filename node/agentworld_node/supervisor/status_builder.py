@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from agentworld_client.startup import Startup
 from agentworld_client.status import SYNCING, NodeStatus, StorageSummary, progress_of
-from agentworld_client.util.clock import moment_text
+from agentworld_client.util.clock import format_utc
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE, serialize_conditions, true
 from agentworld_control.deadlines import check_deadlines
@@ -216,7 +216,7 @@ def _not_backed_up(storage: StorageSummary) -> Iterator[str]:
 
 
 def _wait_text(wait: Wait) -> str:
-    return wait.message(until="" if wait.until_ms is None else moment_text(wait.until_ms))
+    return wait.message(until="" if wait.until_ms is None else format_utc(wait.until_ms))
 
 
 def _is_settled(seen: Pass, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:

@@ -20,7 +20,7 @@ from aiohttp import web
 from agentworld_client.governance import subscription_warnings
 from agentworld_client.util.clock import unix_ms
 from agentworld_client.util.extras import libp2p_notice
-from agentworld_client.util.os_errors import SystemRefused, explained
+from agentworld_client.util.os_errors import SystemRefused, as_agentworld_error
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import serialize_conditions, true
 from agentworld_control.health import mark_unobserved
@@ -358,7 +358,7 @@ class Supervisor:
             copies = tuple((reasons.WORLD_COPIED, says) for says in await self._copies())
             seen = dataclasses.replace(seen, faults=(*seen.faults, *copies))
         except Exception as error:
-            said = explained(error, "looking after the world", path=self._home.folder)
+            said = as_agentworld_error(error, "looking after the world", path=self._home.folder)
             fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot go on: {said}")
             problems = (f"{fault.reason}: {fault.message}",)
             if problems != self.state.problems:

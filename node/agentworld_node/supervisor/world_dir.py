@@ -47,7 +47,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from agentworld_client import keys as key_files
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_client.util.os_errors import reason_of, remedy_of, system_refused
 from agentworld_control.backend import SignedDocuments, key_reuse_error
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup
@@ -598,7 +598,7 @@ def write_file(path: Path, data: bytes, *, within: Path | None = None) -> bool:
         if within is not None:
             os.stat(within)
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_whole(path, data, mode=0o600)
+    write_atomically(path, data, mode=0o600)
     return True
 
 

@@ -51,7 +51,7 @@ def test_a_key_is_not_overwritten_unless_told_so(tmp_path: Path) -> None:
 
 def test_its_name_is_on_the_disk_when_it_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     names: list[list[str]] = []
-    monkeypatch.setattr("agentworld_client.util.files.sync_folder", lambda folder: names.append(os.listdir(folder)))
+    monkeypatch.setattr("agentworld_client.util.files.sync_directory", lambda folder: names.append(os.listdir(folder)))
     save(generate(), tmp_path / "ada.pem")
     assert "ada.pem" in names[-1]
 

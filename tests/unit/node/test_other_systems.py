@@ -16,8 +16,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from agentworld_client.util.files import write_whole
-from agentworld_client.util.os_errors import raise_open_files
+from agentworld_client.util.files import write_atomically
+from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import NotAvailable
 from agentworld_node.api import connections, limits
 from agentworld_node.storage.filesystem import File, sync_tree
@@ -49,7 +49,7 @@ def macos_syncs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_macos_flushes_the_cache_of_the_disk(tmp_path: Path, macos_syncs: list[str]) -> None:
-    write_whole(tmp_path / "key", b"secret")  # the file and its directory
+    write_atomically(tmp_path / "key", b"secret")  # the file and its directory
     with (tmp_path / "key").open("ab") as file:
         File(file.fileno()).sync()
     sync_tree(tmp_path)  # both again
@@ -76,7 +76,7 @@ def test_open_files_are_raised_to_a_number_where_the_system_names_no_limit(monke
     unlimited, taken = resource.RLIM_INFINITY, []
     monkeypatch.setattr(resource, "getrlimit", lambda _kind: (256, unlimited))
     monkeypatch.setattr(resource, "setrlimit", lambda _kind, limit: taken.append(limit))
-    raise_open_files()
+    raise_open_file_limit()
     assert taken == [(10_240, unlimited)]
 
 

@@ -12,8 +12,8 @@ import typer
 
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
-from agentworld_client.util.clock import moment_text
-from agentworld_client.util.files import written_whole
+from agentworld_client.util.clock import format_utc
+from agentworld_client.util.files import atomic_writer
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import check_hash
 from agentworld_core.ledger.genesis import genesis_hash as hash_of
@@ -66,7 +66,7 @@ async def export(
         chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
         count = 0
         try:
-            with written_whole(file, replace=False) as target:
+            with atomic_writer(file, replace=False) as target:
                 async for entry in _entries(client, chain):
                     target.write(to_line(entry) + b"\n")
                     count += 1
@@ -148,7 +148,7 @@ def _answer(title: str, facts: dict[str, Any]) -> Answer:
 def _sentence(entry: dict[str, Any]) -> str:
     """Returns an entry as one line for people; the hash is for programs."""
     about = " ".join(f"{name} {value_text(value)}" for name, value in entry["about"].items())
-    parts = [f"{moment_text(entry['time_ms'])}  {entry['sequence']:>4}  {entry['kind']} {about}: {entry['outcome']}"]
+    parts = [f"{format_utc(entry['time_ms'])}  {entry['sequence']:>4}  {entry['kind']} {about}: {entry['outcome']}"]
     if entry["reason"]:
         parts.append(f"({entry['reason']})")
     if entry["asked_by"]:

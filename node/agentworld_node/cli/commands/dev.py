@@ -27,7 +27,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import Governor, read_record
 from agentworld_client.module_versions import find_free_version
 from agentworld_client.submit import Agent
-from agentworld_client.util.os_errors import raise_open_files
+from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import (
     AgentWorldError,
     InvalidField,
@@ -224,7 +224,7 @@ async def _own_world(
     reading = small_world(name, gateway={"replicas": 0}) if known is None else Reading((), ())
     WorldFolder(folder).prepare()
     log_to(folder / "supervisor.log")
-    raise_open_files()
+    raise_open_file_limit()
     port = None if is_free(last_port(folder, name) or GATEWAY_PORT) else 0
     supervisor = Supervisor(folder, port=port)
     for notice in migration_notices(folder):

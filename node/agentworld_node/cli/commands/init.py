@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_node.cli.app import Answer, app, command
@@ -21,7 +21,7 @@ def init(world: Annotated[str, typer.Argument(help="The name of the World.")] = 
     path = Path(FILE).absolute()
     text = TEMPLATE.format(name=check_id(world, field="WORLD"))
     try:
-        write_whole(path, text.encode(), replace=False)
+        write_atomically(path, text.encode(), replace=False)
     except FileExistsError as error:
         raise InvalidField("is there already", field=FILE, value=path, remedy="edit it, or move it away") from error
     except OSError as error:

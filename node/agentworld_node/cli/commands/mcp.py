@@ -14,7 +14,7 @@ import typer
 from agentworld_client.agent import ConnectedAgent, connect
 from agentworld_client.mcp.tokens import create_secret_if_new, current_token, renew_token
 from agentworld_client.util.extras import need_extra
-from agentworld_client.util.os_errors import raise_open_files
+from agentworld_client.util.os_errors import raise_open_file_limit
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.ordering.rate import RateLimit
@@ -66,7 +66,7 @@ async def mcp(
         raise InvalidField("can be only one on standard input and output", field="--agent", remedy="add --http 0")
     if model and record is None:
         raise InvalidField("only names the model in a record", field="--model", remedy="add --record FOLDER")
-    raise_open_files()
+    raise_open_file_limit()
     rate = RateLimit(per_second=limit, burst=4 * limit)
     async with AsyncExitStack() as stack:
         listening = None if port is None else stack.enter_context(listen(port, field="--http"))

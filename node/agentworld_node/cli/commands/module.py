@@ -15,7 +15,7 @@ from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.governance import read_record, subscription_warnings
 from agentworld_client.module_versions import choose_version
-from agentworld_client.util.files import write_whole
+from agentworld_client.util.files import write_atomically
 from agentworld_core.codec import Value, decode_value, encode_value
 from agentworld_core.errors import AgentWorldError, InvalidField, MalformedEncoding, NotFound
 from agentworld_core.hashing import content_id
@@ -90,8 +90,8 @@ def build(
                 "is there already, and no manifest", field="--into", value=beside, remedy="name a folder"
             )
         file.parent.mkdir(parents=True, exist_ok=True)
-        write_whole(file, built.code)
-        write_whole(beside, json.dumps(manifest, indent=2).encode() + b"\n")
+        write_atomically(file, built.code)
+        write_atomically(beside, json.dumps(manifest, indent=2).encode() + b"\n")
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field="--into", value=file) from error
     listens = {name: kinds for item in manifest["subscriptions"] for name, kinds in item.items() if name != "stage"}
@@ -250,7 +250,7 @@ def _keep_state(file: Path, output: bytes) -> None:
     value = _decoded(output)
     if isinstance(value, dict) and isinstance(new_state := value.get("new_state"), bytes):
         try:
-            write_whole(file, new_state)
+            write_atomically(file, new_state)
         except OSError as error:
             raise InvalidField(f"cannot be written: {error.strerror}", field="--state", value=file) from error
 

@@ -22,7 +22,7 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from agentworld_client.util.extras import native_notice
-from agentworld_client.util.os_errors import LoopErrors, raise_open_files
+from agentworld_client.util.os_errors import LoopErrorHandler, raise_open_file_limit
 from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.apply_results import applied_answer, print_applied
@@ -159,9 +159,9 @@ async def _supervise(choice: Choice, port: int | None, output: Output, *, share:
         state = dataclasses.replace(supervisor.state, shared={}) if is_logged else supervisor.state
         _print_way_in(state, new=new, detached=False)
 
-    raise_open_files()
+    raise_open_file_limit()
     loop = asyncio.get_running_loop()
-    loop.set_exception_handler(LoopErrors().handle)
+    loop.set_exception_handler(LoopErrorHandler().handle)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, supervisor.stop)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():

@@ -9,7 +9,7 @@ import socket
 
 import pytest
 
-from agentworld_client.util.os_errors import LoopErrors, reason_of, system_refused
+from agentworld_client.util.os_errors import LoopErrorHandler, reason_of, system_refused
 
 
 def test_a_refusal_has_its_cause_place_and_remedy() -> None:
@@ -24,7 +24,7 @@ def test_a_refusal_has_its_cause_place_and_remedy() -> None:
 
 @pytest.mark.slow
 async def test_a_loop_tells_of_refusals_once_and_of_clients_that_leave_never(caplog: pytest.LogCaptureFixture) -> None:
-    loop, errors = asyncio.get_running_loop(), LoopErrors()
+    loop, errors = asyncio.get_running_loop(), LoopErrorHandler()
     with caplog.at_level(logging.INFO):
         for _ in range(100):
             full = OSError(errno.EMFILE, "Too many open files")

@@ -13,7 +13,7 @@ import pytest
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import VerificationFailed
-from agentworld_client.util.files import user_folder
+from agentworld_client.util.files import user_data_dir
 from agentworld_core.errors import NotAvailable
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.world_file import WORLD
@@ -154,7 +154,7 @@ class TestManifestsForACluster:
         await self.verify(chain, stop_at=8)
         wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
         height = 4 if change == "lower height" else 8
-        (position_file,) = (user_folder() / ".verifying").iterdir()
+        (position_file,) = (user_data_dir() / ".verifying").iterdir()
         if change == "damaged file":
             position_file.write_bytes(position_file.read_bytes()[:-1])
         assert await self.verify(wanted, height=height) == list(range(1, height + 1))
@@ -166,9 +166,9 @@ class TestManifestsForACluster:
         with pytest.raises(VerificationFailed) as failure:
             await self.verify(wrong)
         assert failure.value.height == 6
-        assert names_in(user_folder() / ".verifying") == []
+        assert names_in(user_data_dir() / ".verifying") == []
 
     async def test_an_unwritable_home_costs_one_warning(self, chain: Chain, caplog: pytest.LogCaptureFixture) -> None:
-        user_folder().write_text("not a directory")
+        user_data_dir().write_text("not a directory")
         assert await self.verify(chain) == list(range(1, 9))
         assert caplog.text.count("cannot resume") == 1

@@ -48,7 +48,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
 
     monkeypatch.setattr(dev.Supervisor, "run", refuse_to_start)
     monkeypatch.setattr(dev, "log_to", lambda _path: None)
-    monkeypatch.setattr(dev, "raise_open_files", lambda: None)
+    monkeypatch.setattr(dev, "raise_open_file_limit", lambda: None)
     monkeypatch.setattr(dev, "is_free", lambda _port: False)
     folder = tmp_path / "world"
     dev.WorldFolder(folder).prepare()
