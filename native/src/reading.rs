@@ -1,4 +1,4 @@
-//! The reads and scans of modules, answered from a tree as `Reader` in `agentworld_core.world.modules.state_reader` does.
+//! The reads and scans of modules, answered from a tree as `StateReader` does in Python.
 
 use std::ops::ControlFlow;
 

@@ -38,7 +38,7 @@ def description_of(tree: Tree) -> dict[str, Any]:
 def described_by(modules: Iterable[tuple[ModuleManifest, bytes]], rules: int = 3) -> dict[str, Any]:
     """Return the description of a world that has these modules, each with its code.
 
-    ``rules`` is its protocol version. The default stays as released, so pass ``RULES`` for the newest.
+    ``rules`` is its protocol version. The default stays as released, so pass ``MAX_PROTOCOL_VERSION`` for the newest.
     """
     return {
         "actions": payload_schemas_for(rules),

@@ -111,7 +111,7 @@ class _Border:
     def input(self, count: int = 1) -> bytes:
         """What one call is given, or one for a batch."""
         triggers = self._triggers[:count]
-        about = {"stage": self._stage, "clock": (7, 700), "manifest_hash": "0" * 64, "state": b"", "chance": bytes(32)}
+        about = {"stage": self._stage, "clock": (7, 700), "manifest_hash": "0" * 64, "state": b"", "seed": bytes(32)}
         return encode_input(self._manifest, triggers, **about)
 
     def _call(self, entry: str, data: bytes) -> bytes:

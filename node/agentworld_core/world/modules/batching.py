@@ -84,8 +84,9 @@ class BatchWindow:
         return planned
 
     def record_single_call(self, *, fuel: int, output_bytes: int) -> None:
-        """Record the fuel and the output size of a single call, and allow a batch of two if the size had dropped to
-        one.
+        """Record the fuel and the output size of a single call.
+
+        If the batch size had dropped to one, the next call tries a batch of two again.
         """
         self._record_cost(1, fuel, output_bytes)
         if self._size == 1:

@@ -227,9 +227,7 @@ FAILED = "failed"
 
 @dataclass(kw_only=True)
 class DryRun:
-    """One dry run of a change set against a state, with the errors, warnings and change descriptions that it
-    collects.
-    """
+    """A dry run of a change set against a state. It collects errors, warnings and descriptions of the changes."""
 
     draft: StateDraft
     changes: ChangeSet

@@ -389,9 +389,7 @@ def _require_proposal(
 
 
 def _check_proposal_size(record: ProposalRecord) -> None:
-    """Raise ActionRefused if a proposal record is too large for a state value, which would make the whole block
-    fail.
-    """
+    """Raise ActionRefused if a proposal record is too large to store, which would fail the whole block."""
     if len(record.encode()) > MAX_VALUE_BYTES:
         raise ActionRefused("too_large", f"the proposal would have more than {MAX_VALUE_BYTES} bytes")
 

@@ -338,11 +338,11 @@ def _ordered(compare: Callable[[int, int], bool]) -> Callable[[Any, Any], bool]:
 
 _COMPARE: dict[str, Callable[[Any, Any], bool]] = {
     "eq": _equal,
-    "ne": lambda found, operand: not _equal(found, operand),
-    "gt": _ordered(lambda found, operand: found > operand),
-    "gte": _ordered(lambda found, operand: found >= operand),
-    "lt": _ordered(lambda found, operand: found < operand),
-    "lte": _ordered(lambda found, operand: found <= operand),
+    "ne": lambda value, operand: not _equal(value, operand),
+    "gt": _ordered(lambda value, operand: value > operand),
+    "gte": _ordered(lambda value, operand: value >= operand),
+    "lt": _ordered(lambda value, operand: value < operand),
+    "lte": _ordered(lambda value, operand: value <= operand),
     "glob": _glob,
 }
 _OPERATORS = tuple(_COMPARE)

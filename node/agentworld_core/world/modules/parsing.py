@@ -139,9 +139,7 @@ def expect_kind_pattern(value: Value, field: str) -> str:
 
 
 def kind_matches(pattern: str, kind: str) -> bool:
-    """Return whether an action or event kind matches a pattern, which is an exact kind or a prefix followed by
-    ``*``.
-    """
+    """Return whether an action or event kind matches a pattern: an exact kind, or a prefix followed by ``*``."""
     return kind.startswith(pattern[:-1]) if pattern.endswith("*") else kind == pattern
 
 
@@ -215,9 +213,7 @@ def apply_patch(content: Content, operations: Sequence[Operation], field: str = 
 
 
 def _apply_operation(node: Any, operation: Operation, field: str, depth: int = 0) -> Any:
-    """Return a copy of ``node`` with the operation applied, where ``node`` is ``depth`` keys down the operation's
-    path.
-    """
+    """Return a copy of ``node`` with the operation applied. ``node`` is the value at ``path[:depth]``."""
     if depth == len(operation.path):
         if operation.remove:
             raise InvalidField("the empty path cannot be removed", field=field)

@@ -154,9 +154,7 @@ class EarlierRow(RowRecord):
 
 @dataclass(frozen=True, slots=True)
 class PreviousRecord(Record):
-    """The rollback target of a module: its version (empty if it was inactive) and state before the change at
-    ``tick``.
-    """
+    """A module's rollback target: its version (empty if it was inactive) and state before the switch at ``tick``."""
 
     KEY = "previous/{}"
     version: str

@@ -353,60 +353,60 @@ def a_window(**limits: Any) -> BatchWindow:
 def answered(window: BatchWindow, count: int, *, used: int) -> None:
     triggers = window.plan(trigger(0), map(trigger, range(1, 1000)))
     assert len(triggers) == count
-    window.open(triggers, [b"x"] * count, fuel=count, state=b"")
+    window.store_batch(triggers, [b"x"] * count, fuel=count, state=b"")
     window.advance(b"")
     for number in range(1, used):
-        assert window.answer(trigger(number), b"") == b"x"
+        assert window.take_output(trigger(number), b"") == b"x"
         window.advance(b"")
-    assert window.answer(trigger(5000), b"") is None
+    assert window.take_output(trigger(5000), b"") is None
 
 
 def test_the_first_call_is_one_of_its_own_and_shows_what_the_others_cost() -> None:
     window = a_window(max_gas=1000)
     assert planned(window) == 1
-    window.called(fuel=50, output_bytes=10)
+    window.record_single_call(fuel=50, output_bytes=10)
     assert planned(window) == 10
-    window.called(fuel=1, output_bytes=10)
+    window.record_single_call(fuel=1, output_bytes=10)
     assert planned(window) == 64
-    window.called(fuel=1, output_bytes=2**18 // (2 * 7))
+    window.record_single_call(fuel=1, output_bytes=2**18 // (2 * 7))
     assert planned(window) == 7
-    window.called(fuel=501, output_bytes=10)
+    window.record_single_call(fuel=501, output_bytes=10)
     assert planned(window) == 1
 
 
 def test_documents_have_a_part_of_the_memory() -> None:
     window = a_window(max_mem_bytes=65536)
-    window.called(fuel=1, output_bytes=1)
+    window.record_single_call(fuel=1, output_bytes=1)
     size = len(trigger(300).encoded)
     assert planned(window) == 64
     window = a_window(max_mem_bytes=4 * 10 * size)
-    window.called(fuel=1, output_bytes=1)
+    window.record_single_call(fuel=1, output_bytes=1)
     assert planned(window) in (9, 10)
 
 
 def test_what_was_asked_for_in_vain_shortens_the_next_batch_and_use_lengthens_it() -> None:
     window = a_window()
-    window.called(fuel=1, output_bytes=1)
+    window.record_single_call(fuel=1, output_bytes=1)
     answered(window, 64, used=64)
     answered(window, 64, used=10)
     answered(window, 10, used=10)
     answered(window, 20, used=1)
     assert planned(window) == 1
-    window.called(fuel=1, output_bytes=1)
+    window.record_single_call(fuel=1, output_bytes=1)
     answered(window, 2, used=2)
     answered(window, 4, used=4)
-    window.fail()
+    window.disable()
     assert planned(window) == 1
 
 
 def test_at_worst_about_half_of_what_is_asked_for_is_in_vain() -> None:
     window = a_window()
-    window.called(fuel=1, output_bytes=1)
+    window.record_single_call(fuel=1, output_bytes=1)
     asked = used = 0
     for _ in range(100):
         size = planned(window)
         if size == 1:
-            window.called(fuel=1, output_bytes=1)
+            window.record_single_call(fuel=1, output_bytes=1)
             asked, used = asked + 1, used + 1
             continue
         answered(window, size, used=1)

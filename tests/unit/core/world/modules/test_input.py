@@ -25,7 +25,7 @@ def test_is_the_same_as_when_it_is_encoded_whole(noun, kind):
             "stage": STAGES[noun],
             "clock": (dice.randrange(2**40), dice.randrange(2**40) << 8),
             "manifest_hash": "0" * 64,
-            "chance": dice.choice([b"", encode_value("\0") * 16, b"%(0)b%%%" * 4, dice.randbytes(32)]),
+            "seed": dice.choice([b"", encode_value("\0") * 16, b"%(0)b%%%" * 4, dice.randbytes(32)]),
         }
         form = InputTemplate(module, noun, **same)
         for _ in range(3):
