@@ -1,5 +1,9 @@
-"""The Kubernetes operator: turns World, Validator and MembershipKey resources into running worlds.
+"""The Kubernetes operator, which turns World, Validator and MembershipKey resources into running worlds.
 
-Watches only enqueue; one level-based reconcile for each world reads everything fresh, plans without side effects,
-applies what differs, and patches status once. Nothing is written when nothing has to change.
+The operator is level-triggered: a watch event only queues the affected World. The reconcile then reads the current
+state, plans without side effects, applies the differences, and patches the status once. If nothing has to change, it
+writes nothing.
+
+To follow a World from the watch event to its pods, read ``watches``, ``controller`` and ``reconcile.world``, in this
+order.
 """

@@ -1,7 +1,7 @@
 """Entry point of ``agentworld-operator`` and ``python -m agentworld_operator``.
 
-It can be ended while it is still being loaded: in a container it is process 1, for which the kernel drops every signal
-without a handler, and loading takes seconds.
+A SIGTERM handler is installed before the operator is imported, which takes seconds. In a container the operator is PID
+1, and the kernel drops every signal that PID 1 has no handler for.
 """
 
 import logging
@@ -13,8 +13,8 @@ from agentworld_client.util.extras import need_extra
 
 
 def main() -> None:
-    """Runs the operator, or says what to install where only the base package is."""
-    # Nothing has begun that would have to be ended in order.
+    """Run the operator, or exit with installation instructions if its optional dependencies are missing."""
+    # Nothing needs a graceful shutdown yet. The event loop replaces this handler when it starts.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     need_extra("operator", "kopf", "kubernetes")
     from agentworld_operator.app import main as run
@@ -24,7 +24,8 @@ def main() -> None:
     except SystemExit as end:
         if not isinstance(end.code, int):
             raise
-        # All has ended in order. To take apart what was loaded takes Python seconds, for which the next operator waits.
+        # The graceful shutdown is complete. Skip the interpreter's teardown, which takes seconds and would delay the
+        # operator that replaces this one.
         logging.shutdown()
         sys.stdout.flush()
         sys.stderr.flush()

@@ -30,11 +30,12 @@ from agentworld_operator.watches import watch_forever
 
 log = logging.getLogger(__name__)
 
+# Exit codes.
 FAILED, USAGE = 1, 2
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Runs one subcommand and exits with its code."""
+    """Run the ``run`` or ``check`` subcommand, and exit with its exit code."""
     given = _parser().parse_args(arguments)
     try:
         settings = settings_from(os.environ)
@@ -45,9 +46,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     handler.setFormatter(_LogFormatter("%(asctime)s %(levelname)-7s %(name)s: %(message)s"))
     handler.addFilter(_in_a_sentence)
     logging.basicConfig(level=settings.log_level.upper(), handlers=[handler])
-    # One line for every event that is handed on says nothing.
+    # At lower levels kopf logs a line for every watch event.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
-    # It warns that it does not listen to signals: we do.
+    # kopf warns that it cannot handle signals outside the main thread. We handle them ourselves.
     logging.getLogger("kopf._core.reactor.running").setLevel(logging.ERROR)
     command = _check if given.command == "check" else _run
     try:
@@ -58,15 +59,18 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 class _LogFormatter(logging.Formatter):
-    """Writes out the control characters of what nodes and the API server say."""
+    """Log formatter that escapes control characters, because messages quote text from nodes and the API server."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Returns the lines of a record."""
+        """Format the record, and escape its control characters."""
         return visible(super().format(record))
 
 
 def _in_a_sentence(record: logging.LogRecord) -> bool:
-    """Takes the traceback from what kopf says of every trouble of the API server; its sentence is enough."""
+    """Remove the traceback from a kopf log record, and return True so that the record is still logged.
+
+    kopf attaches a traceback to every API server error, although the message is enough.
+    """
     if record.name.startswith("kopf"):
         record.exc_info = None
     return True
@@ -94,7 +98,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 async def _until_told(work: Coroutine[Any, Any, int]) -> int:
-    """Does the work, and ends it in order at SIGTERM or SIGINT, however far it is; returns the exit code."""
+    """Run a coroutine and return its exit code. On SIGTERM or SIGINT, cancel it and return 0."""
     task = asyncio.ensure_future(work)
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
@@ -106,7 +110,7 @@ async def _until_told(work: Coroutine[Any, Any, int]) -> int:
 
 
 async def _check(settings: Settings) -> int:
-    """Says for each kind and namespace whether it can be read; 0 when all can."""
+    """Print whether each custom resource kind can be listed in each watched namespace, and return the exit code."""
     kube = await connect()
     failures = 0
     try:
@@ -131,6 +135,7 @@ def _say(text: str) -> None:
 
 
 def _advice(error: KubernetesError) -> str:
+    """Return the message for a failed list request, with a hint if the CRDs or RBAC permissions are missing."""
     if error.status == 404:
         return "the API server does not know it; install the custom resource definitions (crds.enabled of the chart)"
     if error.status in (401, 403):
@@ -139,7 +144,7 @@ def _advice(error: KubernetesError) -> str:
 
 
 async def _run(settings: Settings) -> int:
-    """Works until cancelled."""
+    """Connect to the API server and run the operator until cancelled."""
     kube = await connect()
     try:
         # With a shared limit, one World's unreachable nodes could take all connections, and the nodes of other Worlds
@@ -154,9 +159,12 @@ async def _run(settings: Settings) -> int:
 
 
 async def _serve(controller: Controller, requests: Counter[str], settings: Settings) -> None:
-    """Runs watches, workers and the HTTP server side by side; the end of one ends all."""
+    """Run the watches, the controller and the HTTP server concurrently, and stop all if one of the tasks exits.
+
+    Raise InvalidField if the HTTP port cannot be bound.
+    """
     app = build_app(controller, requests)
-    # The library would keep the connection of a client that has gone quiet for an hour.
+    # By default aiohttp keeps an idle connection open for an hour.
     runner = web.AppRunner(app, access_log=None, keepalive_timeout=75)
     await runner.setup()
     try:

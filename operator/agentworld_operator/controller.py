@@ -1,4 +1,8 @@
-"""Controller: turns watch events and timers into reconciles.
+"""The controller, which turns watch events and timers into reconciles.
+
+A World is queued for a reconcile when a watch reports a relevant change, when a poll shows that its nodes' status has
+changed, when its previous reconcile asked to be repeated, and on every periodic relist, which covers lost watch events.
+Only the operator that holds a namespace's Lease reconciles the Worlds in that namespace.
 
 One tenant's failure must not affect another. Each watched namespace is therefore listed and watched separately, each
 World is polled separately, and no failure of a namespace or a World fails the probes.
@@ -32,27 +36,33 @@ from agentworld_operator.resources.objects import Object, digest_of, label, uid_
 log = logging.getLogger(__name__)
 
 BLOCKS_SECONDS = 10.0
-"""How long a world waits for a pass when it only has more blocks; each writes a status."""
+"""The minimum time between reconciles of a World whose only change is new blocks. Each one writes the status."""
 
 STUCK_SECONDS = 180.0
-"""Workers that end nothing for this long while a world waits do not work; with many worlds one may wait longer."""
+"""The liveness probe fails if a World is overdue and no reconcile at all has finished for this long.
+
+A long wait alone is not a failure, because it is normal when many Worlds are queued.
+"""
 
 FAILING_SECONDS = 60.0
 """A World whose reconciles have failed for this long gets the reason ReconcileFailed."""
 
 REPORT_SECONDS = 20.0
-"""The time limit for writing that reason. Together with the reconcile timeout it stays below STUCK_SECONDS."""
+"""The timeout for writing ReconcileFailed to the status.
+
+Added to the reconcile timeout, it stays below STUCK_SECONDS.
+"""
 
 LIST_RETRY_SECONDS = 5.0
 
 
 def monotonic() -> float:
-    """Returns the seconds of the monotonic clock that counts when it is called: a test may bring its own."""
+    """Return ``time.monotonic()``, looked up on every call so that tests can replace the clock."""
     return time.monotonic()
 
 
 class _LastReconcile(NamedTuple):
-    """What came of a pass over a world, and when it ended."""
+    """The outcome of a World's last successful reconcile, and the monotonic time in seconds at which it finished."""
 
     outcome: Outcome
     finished_at: float
@@ -77,7 +87,7 @@ class Scope:
 
 
 class Controller:
-    """Keeps all worlds of the watched namespaces as their manifests say."""
+    """Schedules the reconciles of all Worlds in the watched namespaces, and provides data for probes and metrics."""
 
     def __init__(self, context: Context, *, clock: Callable[[], float] = monotonic):
         self._context = context
@@ -86,10 +96,10 @@ class Controller:
         self.scopes = {namespace: Scope(namespace) for namespace in settings.namespaces or (None,)}
         self._clock = clock
         self._last_reconciles: dict[WorldKey, _LastReconcile] = {}
-        """The last one over each world that we look after."""
+        """The last successful reconcile of each World that this operator manages."""
         self._contexts: dict[WorldKey, Context] = {}
         self._known_keys: set[WorldKey] = set()
-        """Worlds that were named and are not known to be gone."""
+        """The Worlds that have been queued and are not known to be deleted, even if another operator manages them."""
         self._name = f"{settings.own_namespace}/{settings.own_name or f'{platform.node()}-{os.getpid()}'}"
         self.leadership = Leadership(context.kube, self._name, self, clock=clock)
         self._failing_since: dict[WorldKey, float] = {}
@@ -99,21 +109,24 @@ class Controller:
         self.watch_events = 0
 
     def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> None:
-        """Takes in one watch event."""
+        """Handle a watch event: queue a reconcile of the object's World if the change is relevant.
+
+        If a World with ``deletionPolicy: Delete`` was deleted, also record that its remaining objects must be deleted.
+        """
         self.watch_events += 1
         scope = self.scopes.get(None) or self.scopes.get(obj["metadata"].get("namespace"))
         if scope is None:
             return
         key = scope.watches.on_event(kind, event, obj)
         given_up = kind == "World" and event == "DELETED" and (obj.get("spec") or {}).get("deletionPolicy") == "Delete"
-        # With --cascade=orphan a person keeps everything, whatever the policy says.
+        # With ``kubectl delete --cascade=orphan`` the user keeps all objects, regardless of the policy.
         if given_up and "orphan" not in (obj["metadata"].get("finalizers") or []):
             self._context.given_up.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
         if key is not None:
             self.queue.add(key)
 
     async def run(self) -> None:
-        """Works until cancelled."""
+        """Run leader election, the workers, the relists and the polls until cancelled, then release the Leases."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.leadership.run())
@@ -126,17 +139,17 @@ class Controller:
             await self.leadership.release()
 
     def has_worlds(self, namespace: str) -> bool:
-        """True while the namespace has worlds, or may have some."""
+        """Return whether the namespace has, or may have, a World."""
         return any(key.namespace == namespace for key in self._known_keys)
 
     def on_lease_acquired(self, namespace: str) -> None:
-        """Looks at every world of a namespace that is ours from now on."""
+        """Queue all known Worlds of a namespace whose Lease this operator has just acquired."""
         for key in self._known_keys:
             if key.namespace == namespace:
                 self.queue.add(key)
 
     async def report_other_operator(self, namespace: str, other: str) -> None:
-        """Says in the log, and in an event of each World, that another operator looks after a namespace."""
+        """Warn, in the log and in an Event on each World, that the operator ``other`` manages the namespace."""
         says = (
             f"operator {other} looks after namespace {namespace} and holds its Lease {LEASE}; operator {self._name}"
             " watches it too and does nothing there. Uninstall one of them, or give them different watchNamespaces"
@@ -145,7 +158,7 @@ class Controller:
         await self._warn_worlds(namespace, reasons.OTHER_OPERATOR, says)
 
     async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
-        """Post an event on each World of a namespace whose Lease keeps failing."""
+        """Post a warning Event on each World of a namespace for which the Lease requests keep failing."""
         message = (
             f"operator {self._name} cannot take Lease {LEASE}, so changes are not applied and status is outdated:"
             f" {error}. Check the namespace's quota, its admission policies and the operator's RoleBinding"
@@ -157,13 +170,13 @@ class Controller:
             await post_event(self._context, world, EventRecord(reason, message, type=WARNING))
 
     def liveness_error(self) -> str | None:
-        """Returns why only a restart helps, None while all is well."""
+        """Return why the operator needs a restart (its workers are stuck), or None if it is healthy."""
         if self.queue.stalled() > STUCK_SECONDS:
             return f"no reconcile has ended for {self.queue.stalled():.0f} s while a world waits for its own"
         return None
 
     def readiness_error(self) -> str | None:
-        """Returns why the operator does not do its work yet, None when it does."""
+        """Return why the operator is not ready, or None once it has listed the resources of at least one scope."""
         if self._has_listed:
             return None
         errors = [scope.error for scope in self.scopes.values() if scope.error]
@@ -182,36 +195,39 @@ class Controller:
 
     @property
     def worlds(self) -> int:
-        """The number of worlds that were reconciled and exist."""
+        """The number of existing Worlds that this operator manages and has reconciled."""
         return len(self._last_reconciles)
 
     @property
     def degraded_reasons(self) -> dict[str, str]:
-        """Reasons of the worlds in trouble, by namespace and name."""
+        """The condition reason of each World that is invalid, degraded or fails to reconcile, by ``namespace/name``."""
         found = {key: last.outcome.trouble for key, last in self._last_reconciles.items()}
         found |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
         return {f"{key.namespace}/{key.name}": reason for key, reason in found.items() if reason}
 
     @property
     def unconfirmed(self) -> int:
-        """The number of revoked keys that some node has not confirmed."""
+        """The number of revoked keys, across all Worlds, whose revocation some node has not confirmed."""
         return sum(last.outcome.unconfirmed for last in self._last_reconciles.values())
 
     @property
     def outdated(self) -> dict[str, int]:
-        """How much has yet to be replaced after a change, by namespace and name of the worlds where something has."""
+        """The number of validators and Deployments that still await a rollout, by ``namespace/name`` of their World.
+
+        Worlds that have none are omitted.
+        """
         found = {f"{key.namespace}/{key.name}": last.outcome.outdated for key, last in self._last_reconciles.items()}
         return {world: count for world, count in found.items() if count}
 
     @property
     def event_counts(self) -> Mapping[str, int]:
-        """The number of events of Worlds, by reason."""
+        """The number of Kubernetes Events that reconciles have emitted for Worlds, by reason."""
         return self._context.happened
 
     async def relist(self, namespace: str | None = None) -> None:
-        """Queue every World of a watched namespace, or of the cluster, whatever the watches have shown.
+        """List the custom resources of a watched namespace (None for the whole cluster) and queue every World.
 
-        A failure is logged and recorded in the scope, and not raised.
+        This covers lost watch events. A failure is logged and recorded in the scope, but not raised.
         """
         scope = self.scopes[namespace]
         try:
@@ -230,11 +246,12 @@ class Controller:
         self._has_listed = True
         scope.readable.set()
         self._check_watches(scope, listed)
-        # Those that are gone, should no watch have reported it.
+        # Also queue the Worlds that were not listed. They may have been deleted without a watch event.
         for key in self._known_worlds(scope):
             self.queue.add(key)
 
     async def _list(self, scope: Scope, kind: str) -> list[Object]:
+        """List the objects of one kind in a scope, queue their Worlds, and return the objects."""
         try:
             found = await self._context.kube.find(kind, scope.namespace)
         except KubernetesError as error:
@@ -263,7 +280,7 @@ class Controller:
         """Restart the watches of a scope if they have missed changes."""
         now = self._clock()
         if scope.checked_at is not None and now - scope.checked_at < self._settings.relist_seconds:
-            return  # A retry follows within seconds, when the events may still be on their way.
+            return  # A retry follows within seconds, when the events may still be in flight.
         scope.checked_at = now
         for kind, objects in listed.items():
             scope.watches.check(kind, objects)
@@ -272,17 +289,21 @@ class Controller:
             scope.restart_watches.set()
 
     async def poll(self) -> None:
-        """Asks the nodes of all worlds; a world whose nodes say something new is reconciled."""
+        """Poll the nodes of every managed World once, and queue the Worlds whose observed state has changed."""
         self.polls += 1
         for key in [key for key in self._last_reconciles if self.leadership.term(key.namespace) is None]:
-            del self._last_reconciles[key]  # whoever leads there asks its nodes
+            del self._last_reconciles[key]  # the new leader of the namespace polls these nodes
         await asyncio.gather(*(self._poll_world(key, last) for key, last in list(self._last_reconciles.items())))
 
     async def _reconcile(self, key: WorldKey) -> float | None:
+        """Reconcile a World if this operator holds its namespace's Lease, and otherwise try to acquire the Lease.
+
+        Return the delay in seconds until the next reconcile, or None if none needs to be scheduled.
+        """
         self._known_keys.add(key)
         term = self.leadership.term(key.namespace)
         if term is None:
-            # It is looked at when the namespace is ours.
+            # The World is queued again when we acquire the Lease.
             self._forget(key)
             self.leadership.join(key.namespace)
             return None
@@ -301,7 +322,7 @@ class Controller:
         return outcome.requeue_seconds
 
     async def _reconcile_or_report(self, context: Context, key: WorldKey) -> Outcome:
-        """Reconcile a World. If that keeps failing, say so in its status, which would otherwise still show Ready."""
+        """Reconcile a World. If that keeps failing, report it in the status, which would otherwise still show Ready."""
         started = self._clock()
         try:
             outcome = await self._reconcile_in_time(context, key)
@@ -320,6 +341,7 @@ class Controller:
         return outcome
 
     async def _reconcile_in_time(self, context: Context, key: WorldKey) -> Outcome:
+        """Reconcile a World, and raise ReconcileTimeout if that takes longer than the configured timeout."""
         seconds = self._settings.reconcile_timeout_seconds
         limit = asyncio.timeout(seconds)
         try:
@@ -340,9 +362,10 @@ class Controller:
         self._contexts.pop(key, None)
 
     async def _poll_world(self, key: WorldKey, last: _LastReconcile) -> None:
+        """Poll one World, and queue it if its observed state differs from that of its last reconcile."""
         context = self._contexts.get(key)
         blocks = self._clock() >= last.finished_at + BLOCKS_SECONDS
-        if context is None or key in self._polling:  # the world has just gone, or its last poll is still running
+        if context is None or key in self._polling:  # the World was just deleted, or its last poll is running
             return
         self._polling.add(key)
         try:
@@ -350,7 +373,7 @@ class Controller:
                 self.queue.add(key)
         except Exception as error:
             log.warning("%s: polling failed: %s", key, error, exc_info=not isinstance(error, AgentWorldError))
-            # A reconcile reads the same sources, and reports a lasting failure in the World's status.
+            # A reconcile reads the same sources, and reports a persistent failure in the World's status.
             self.queue.add(key, delay=FAILING_SECONDS)
         finally:
             self._polling.remove(key)
@@ -370,20 +393,23 @@ class Controller:
 
 
 def _describe(error: Exception) -> str:
-    """Return a text that is safe to show in a status. The text of an unexpected exception could contain a secret."""
+    """Return a description of an error that is safe to show in a status.
+
+    Only the type of an unexpected exception is given, because its text could contain a secret.
+    """
     if isinstance(error, AgentWorldError):
         return str(error)
     return f"internal error ({type(error).__name__}); see the operator's log"
 
 
-# Watch memory: which worlds an event concerns, and whether a watch has stopped.
+# Filtering of watch events, and detection of watches that have stopped delivering them.
 #
-# An event says only that something happened; what is true is read fresh. Events that cannot matter (our own status
-# patches, renewals of Leases) are recognised by what is left without the noise.
+# An event is only a trigger: the reconcile reads the current state itself. Irrelevant events, such as our own status
+# patches and Lease renewals, are recognized by comparing a digest of the object's relevant fields.
 
 
 class WorldKey(NamedTuple):
-    """A world by the place of its World resource."""
+    """The namespace and name of a World resource, used as its key in the work queue."""
 
     namespace: str
     name: str
@@ -393,7 +419,10 @@ class WorldKey(NamedTuple):
 
 
 class WatchMemory:
-    """What the watches have shown so far: one digest and one version for each object."""
+    """Tracks the watch events of a scope, to filter out irrelevant events and to detect missed ones.
+
+    It stores a digest and the resourceVersion of each object. ``deaf`` lists the kinds whose watch has missed an event.
+    """
 
     def __init__(self) -> None:
         self._digests: dict[tuple[str, str], tuple[object, ...]] = {}
@@ -402,7 +431,10 @@ class WatchMemory:
         self.deaf: tuple[str, ...] = ()
 
     def on_event(self, kind: str, event: str, obj: Mapping[str, Any]) -> WorldKey | None:
-        """Takes in one watch event; returns the world that it may concern, None when it cannot matter."""
+        """Record a watch event, and return the World to reconcile.
+
+        Return None if no relevant field of the object has changed, or if the object belongs to no World.
+        """
         key = (kind, uid_of(obj))
         digest = _digest(kind, obj)
         news = event == "DELETED" or self._digests.get(key) != digest
@@ -415,10 +447,10 @@ class WatchMemory:
         return world_of(kind, obj) if news else None
 
     def check(self, kind: str, listed: Iterable[Mapping[str, Any]]) -> None:
-        """Compares a fresh list with what the watch has shown.
+        """Compare a fresh list of one kind with the events seen so far, and update ``deaf``.
 
-        An object whose listed version the watch has not shown by the next check, although it has not changed since,
-        was lost on the way: the watch of its kind is deaf.
+        The event for a listed resourceVersion may still be in flight. It counts as missed only if the next check lists
+        the same version and the watch has still not delivered it.
         """
         has_missed_event = False
         for obj in listed:
@@ -434,7 +466,7 @@ class WatchMemory:
 
 
 def world_of(kind: str, obj: Mapping[str, Any]) -> WorldKey | None:
-    """Returns the world that an object belongs to, None when it names none."""
+    """Return the key of the World that an object belongs to, or None if the object does not refer to a World."""
     namespace = str(obj["metadata"].get("namespace", ""))
     if kind == "World":
         return WorldKey(namespace, str(obj["metadata"]["name"]))
@@ -444,7 +476,10 @@ def world_of(kind: str, obj: Mapping[str, Any]) -> WorldKey | None:
 
 
 def _digest(kind: str, obj: Mapping[str, Any]) -> tuple[object, ...]:
-    """Returns what matters of an object: not its version, not our own status, not the renewal of a Lease."""
+    """Return the fields of an object whose change should trigger a reconcile, as a comparable tuple.
+
+    The resourceVersion, the status that the operator writes itself, and the renewal time of a Lease are left out.
+    """
     metadata, status = obj["metadata"], obj.get("status") or {}
     common = (
         metadata.get("generation"),
@@ -462,14 +497,14 @@ def _digest(kind: str, obj: Mapping[str, Any]) -> tuple[object, ...]:
         conditions = [(item.get("type"), item.get("status")) for item in status.get("conditions") or []]
         return (*common, status.get("phase"), status.get("podIP"), str(conditions), str(waiting))
     if kind == "Deployment":
-        # Whether its pods can be made.
+        # The conditions show whether the Deployment can create its pods.
         return (*common, str([(item.get("type"), item.get("status")) for item in status.get("conditions") or []]))
     if kind == "Service":
-        # Where it is reached from outside.
+        # The load balancer status holds the Service's external address.
         return (*common, str(status.get("loadBalancer")))
     if kind in ("Secret", "ConfigMap"):
         return (*common, digest_of([obj.get("data"), obj.get("binaryData")]))
     if kind in OWN_KINDS:
-        # A status that a person removed has to be made again.
+        # If a user removes the status, it must be written again.
         return (*common, bool(status))
     return common

@@ -1,4 +1,4 @@
-"""Errors of the API server, and of an operator that must not write."""
+"""Exceptions of the operator: API server errors, reconcile timeouts and loss of leadership."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from agentworld_core.errors import AgentWorldError
 
 
 class KubernetesError(AgentWorldError):
-    """The API server refused or did not answer; ``status`` is its HTTP status, 0 when there was none."""
+    """A request to the API server failed. ``status`` is the HTTP status code, or 0 if there was no response."""
 
     code = "kubernetes_error"
     http_status = 502
@@ -17,18 +17,21 @@ class KubernetesError(AgentWorldError):
 
     @property
     def is_rejection(self) -> bool:
-        """True when it is about what was asked (quota, policy, schema), False for what may pass by itself."""
+        """Whether the API server rejected the request itself, for example because of a quota, a policy or the schema.
+
+        False for errors that may be transient: 401, 409, 429, server errors and a missing response.
+        """
         return 400 <= self.status < 500 and self.status not in (401, 409, 429)
 
 
 class AlreadyExists(KubernetesError):
-    """An object of that name exists already."""
+    """An object could not be created because one with the same name already exists."""
 
     code = "already_exists"
 
 
 class Conflict(KubernetesError):
-    """The object has changed since it was read; read again and try again."""
+    """The object has been modified since it was read. The caller should read it again and retry."""
 
     code = "conflict"
 
@@ -40,7 +43,8 @@ class ReconcileTimeout(AgentWorldError):
 
 
 class NotLeading(Exception):
-    """Another operator may look after the namespace by now, so this one does nothing more there.
+    """This operator has lost a namespace's Lease and must stop writing there, because another one may hold it now.
 
-    No AgentWorldError: what catches the refusal of a node or of the API server must not go on after this one.
+    It deliberately does not derive from AgentWorldError. Code that catches an error from a node or the API server and
+    then continues must not catch this one.
     """

@@ -1,8 +1,8 @@
-"""Fence of a pass: nothing that it changes may leave the process once another operator may lead.
+"""Write fencing, which stops a reconcile from sending changes after the operator has lost its Lease.
 
-A process can be frozen at any instruction, also while it waits for a connection. So the check comes last: when a
-request has its connection, just before the first byte is written. It covers the API server and the nodes, whose
-commands carry what the operator has signed.
+A process can be paused at any instruction, including while it waits for a connection. The Lease is therefore checked as
+late as possible: after a request has its connection, just before the first byte is written. Fencing covers requests to
+the API server and to the nodes, because the latter carry documents that the operator has signed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _CHECK: ContextVar[Callable[[], None] | None] = ContextVar("fence", default=None
 
 @contextmanager
 def fenced(check: Callable[[], None]) -> Iterator[None]:
-    """Has ``check``, which raises when that may not be, called before each change that is sent from this context."""
+    """Call ``check`` before every write request that is sent from this context. It blocks a request by raising."""
     token = _CHECK.set(check)
     try:
         yield
@@ -27,14 +27,14 @@ def fenced(check: Callable[[], None]) -> Iterator[None]:
 
 
 def check_fence() -> None:
-    """Raises when the pass that this runs in may change nothing any more."""
+    """Run the check of the enclosing ``fenced`` context, if there is one. It raises if writes are not allowed."""
     check = _CHECK.get()
     if check is not None:
         check()
 
 
 def fence_requests() -> aiohttp.TraceConfig:
-    """Returns what a session needs so that its requests are fenced; reads always pass."""
+    """Return an aiohttp trace config that runs the fence check before every request other than a GET."""
 
     async def before_sending(
         _session: object, _context: object, request: aiohttp.TraceRequestHeadersSentParams

@@ -1,4 +1,4 @@
-"""Client of the Kubernetes API server, and the kinds of objects that the operator uses.
+"""The operator's Kubernetes API client, and the resource kinds that it uses.
 
 No other module imports ``kubernetes``.
 """
@@ -33,13 +33,16 @@ _PAGE_SIZE = 500
 
 @dataclass(frozen=True)
 class Kind:
-    """A kind's API version, and the plural under which it is served."""
+    """A Kubernetes resource kind: its API version, and the plural name that is used in URL paths."""
 
     api_version: str
     plural: str
 
     def path(self, namespace: str | None, name: str = "", subresource: str = "") -> str:
-        """Returns the path of an object, of a list in a namespace, or of a list in all namespaces."""
+        """Return the URL path of an object, or of a collection if ``name`` is empty.
+
+        A ``namespace`` of None addresses the collection across all namespaces.
+        """
         root = "/api/v1" if self.api_version == "v1" else f"/apis/{self.api_version}"
         middle = f"/namespaces/{namespace}" if namespace else ""
         return "/".join(part for part in (f"{root}{middle}/{self.plural}", name, subresource) if part)
@@ -63,16 +66,18 @@ KINDS = {
     "RoleBinding": Kind("rbac.authorization.k8s.io/v1", "rolebindings"),
     "Lease": Kind("coordination.k8s.io/v1", "leases"),
 }
+# The custom resources that this project defines.
 OWN_KINDS = ("World", "Validator", "MembershipKey")
 CHILD_KINDS = tuple(kind for kind in KINDS if kind not in (*OWN_KINDS, "Event"))
-"""Kinds of which objects are made for a world."""
+"""The kinds of objects that the operator creates for a World."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class KubernetesApi:
-    """Connection to one API server; every method raises KubernetesError, AlreadyExists or Conflict.
+    """An asynchronous client for one Kubernetes API server, which passes objects as plain dicts.
 
-    ``requests`` counts by verb, so that idle time can be shown to write nothing.
+    A failed request raises KubernetesError, or its subclass AlreadyExists or Conflict. ``requests`` counts the requests
+    by HTTP method, which shows that an idle operator writes nothing.
     """
 
     connection: client.ApiClient
@@ -80,11 +85,11 @@ class KubernetesApi:
     requests: Counter[str] = dataclasses.field(default_factory=Counter)
 
     async def close(self) -> None:
-        """Closes the connections."""
+        """Close the connections to the API server."""
         await self.connection.close()
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        """Returns an object as it is now, None when there is none."""
+        """Fetch an object from the API server, or return None if it does not exist."""
         try:
             return await self._request("GET", KINDS[kind].path(namespace, name))
         except KubernetesError as error:
@@ -93,7 +98,7 @@ class KubernetesApi:
             raise
 
     async def find(self, kind: str, namespace: str | None, *, labels: Mapping[str, str] | None = None) -> list[Object]:
-        """Returns the objects of a namespace, or of all, that carry the labels."""
+        """List all objects of a kind that have the given labels, in one namespace or, with None, in all namespaces."""
         query = [("limit", str(_PAGE_SIZE))]
         if labels:
             query.append(("labelSelector", ",".join(f"{key}={value}" for key, value in sorted(labels.items()))))
@@ -103,7 +108,7 @@ class KubernetesApi:
             page = await self._request(
                 "GET", KINDS[kind].path(namespace), query=query + ([("continue", token)] if token else [])
             )
-            # A list leaves out what all its items share.
+            # The API server omits apiVersion and kind from the items of a list.
             shared = {"apiVersion": KINDS[kind].api_version, "kind": kind}
             items += [{**shared, **item} for item in page.get("items") or []]
             token = page.get("metadata", {}).get("continue", "")
@@ -111,30 +116,30 @@ class KubernetesApi:
                 return items
 
     async def create(self, obj: Object) -> Object:
-        """Stores a new object; raises AlreadyExists when the name is taken."""
+        """Create an object and return it as stored. Raise AlreadyExists if its name is taken."""
         path = KINDS[obj["kind"]].path(obj["metadata"]["namespace"])
         return await self._request("POST", path, body=obj, query=[("fieldManager", MANAGER)])
 
     async def apply(self, obj: Object) -> Object:
-        """Makes our fields of an object as given (server-side apply), and returns the whole object."""
+        """Create or update an object with a forced server-side apply, and return the complete stored object."""
         path = KINDS[obj["kind"]].path(obj["metadata"]["namespace"], name_of(obj))
         query = [("fieldManager", MANAGER), ("force", "true")]
         return await self._request("PATCH", path, body=obj, query=query, content_type=_APPLY)
 
     async def patch(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
-        """Merges a patch into an object."""
+        """Apply a JSON merge patch to an object, and return the updated object."""
         query = [("fieldManager", MANAGER)]
         path = KINDS[kind].path(namespace, name)
         return await self._request("PATCH", path, body=dict(patch), query=query, content_type=_MERGE)
 
     async def patch_status(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> Object:
-        """Merges a patch into the status of an object."""
+        """Apply a JSON merge patch to an object's status subresource, and return the updated object."""
         query = [("fieldManager", MANAGER)]
         path = KINDS[kind].path(namespace, name, "status")
         return await self._request("PATCH", path, body={"status": dict(patch)}, query=query, content_type=_MERGE)
 
     async def delete(self, kind: str, namespace: str, name: str, *, uid: str) -> None:
-        """Deletes that very object; one that is gone or has been replaced is left alone."""
+        """Delete the object with this name and UID. Do nothing if it is already gone or has been replaced."""
         body = {"preconditions": {"uid": uid}, "propagationPolicy": "Background"}
         try:
             await self._request("DELETE", KINDS[kind].path(namespace, name), body=body)
@@ -153,13 +158,15 @@ class KubernetesApi:
         query: list[tuple[str, str]] | None = None,
         content_type: str = _JSON,
     ) -> Object:
+        """Send one request and return the parsed JSON response. Raise KubernetesError on any failure or timeout."""
         self.requests[method] += 1
         headers = {"Accept": _JSON, "Content-Type": content_type}
         try:
             request = await self.connection.param_serialize(
                 method, path, query_params=query or [], header_params=headers, body=body, auth_settings=["BearerToken"]
             )
-            # The client's own timeout is that of one try, and it tries again as often as an answer asks for that.
+            # The client's own timeout covers only one attempt, and it retries whenever a response asks it to. The outer
+            # timeout limits the total time.
             async with asyncio.timeout(self.timeout_seconds):
                 response = await self.connection.call_api(
                     *request, _request_timeout=aiohttp.ClientTimeout(total=self.timeout_seconds)
@@ -176,9 +183,9 @@ class KubernetesApi:
 
 
 def _error_from_response(method: str, path: str, status: int, body: str) -> KubernetesError:
-    """Returns the typed error of a failed request, in the API server's own words."""
+    """Build the exception for a failed request from the response's status code and the API server's message."""
     reason, message = "", body
-    # A proxy in between may answer with something else than a Status object; its text is then the message.
+    # A proxy may respond with something other than a Status object. The response body is then the message.
     with contextlib.suppress(ValueError):
         parsed = json.loads(body)
         if isinstance(parsed, dict):
@@ -191,13 +198,13 @@ def _error_from_response(method: str, path: str, status: int, body: str) -> Kube
     return KubernetesError(message, status=status)
 
 
-# Connection settings: in-cluster credentials, else a kubeconfig.
+# Connection setup, with in-cluster credentials if available and a kubeconfig otherwise.
 
 TOKEN_PATH = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
 
 
 async def connect() -> KubernetesApi:
-    """Returns a client of the API server; raises KubernetesError when there are no credentials."""
+    """Create an API client from the pod's ServiceAccount or a kubeconfig. Raise KubernetesError if neither works."""
     settings = client.Configuration()
     try:
         if in_cluster():
@@ -212,22 +219,22 @@ async def connect() -> KubernetesApi:
 
 
 def create_api(settings: client.Configuration) -> KubernetesApi:
-    """Returns the client of an API server that has yet to be asked; its writes are fenced."""
-    # A read that is answered with Retry-After waits as the answer says, instead of ending a pass that begins again at
-    # once.
+    """Create an API client whose writes are blocked after a loss of leadership. No request is sent yet."""
+    # If a read is answered with Retry-After, wait as requested and retry. Otherwise the reconcile would fail and start
+    # again immediately.
     settings.client_go_retries = True
     settings.trace_configs = [fence_requests()]
-    # The proxy that the pod may have in its environment is for buckets outside of the cluster.
+    # Ignore proxy variables in the pod's environment. They are meant for buckets outside the cluster.
     settings.client_session_kwargs = {"trust_env": False}
     return KubernetesApi(connection=client.ApiClient(settings))
 
 
 def in_cluster() -> bool:
-    """True when we run in a pod with a ServiceAccount token."""
+    """Return whether the operator runs in a pod that has a ServiceAccount token."""
     return TOKEN_PATH.exists() and "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 def server_address() -> str:
-    """Returns the URL of the API server as a pod has it, which needs no name to be resolved."""
+    """Return the API server's URL from the pod's environment. It contains an IP address, so it needs no DNS."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"

@@ -1,8 +1,9 @@
-"""Leader election: one active operator for each namespace, by a Lease.
+"""Leader election with one Kubernetes Lease per namespace, so that only one operator manages a namespace.
 
-Two operators that watch one namespace would take turns in writing its objects, and might sign two directories for one
-epoch. When the Lease may be taken is decided as for the writer of a world, by one's own clock alone. Whoever does not
-hold it stands by: it watches, so that it knows all worlds at once when it leads, and asks no node.
+Two active operators would overwrite each other's objects, and could sign two membership directories for the same epoch.
+The election uses the same algorithm as that of a world's sequencer: it measures expiry on the local clock only, and so
+does not depend on synchronized clocks. An operator that does not hold the Lease is on standby. It keeps watching, so
+that it already knows all Worlds when it takes over, but it does not poll their nodes.
 """
 
 from __future__ import annotations
@@ -23,31 +24,37 @@ from agentworld_operator.resources.objects import MANAGER, Object
 log = logging.getLogger(__name__)
 
 LEASE = "operator.agentworld.dev"
-"""Its name in every namespace; no Validator, whose Lease has its own name, can be called so."""
+"""The name of the Lease in every namespace.
+
+It cannot collide with a Validator's Lease, which has the Validator's name, because such names contain no dots.
+"""
 
 TIMINGS = LeaseTimings(duration_ms=20_000, renew_deadline_ms=14_000, retry_period_ms=4_000)
 RETRY_SECONDS = TIMINGS.retry_period_ms / 1000
 WORKERS = 32
-"""Leases that are renewed at the same time. Requests that hang in a few namespaces must not delay the other Leases."""
+"""The number of Leases that are renewed concurrently.
+
+Requests that hang in a few namespaces must not delay the rest.
+"""
 UNAVAILABLE_MS = 60_000
 """A namespace whose Lease cannot be read or written for this long is reported."""
 TELL_AGAIN_MS = 3_600_000
-"""As long as the API server keeps an event."""
+"""The interval at which a warning Event is repeated. It matches the time for which the API server retains Events."""
 
 
 class LeadershipListener(Protocol):
-    """The worlds' side of leadership: where worlds are, and what follows when a namespace is won or lost."""
+    """The callbacks through which leader election learns which namespaces need a Lease, and reports its results."""
 
     def has_worlds(self, namespace: str) -> bool:
-        """True while the namespace has to be looked after."""
+        """Return whether the namespace has Worlds, and therefore needs a leader."""
         ...
 
     def on_lease_acquired(self, namespace: str) -> None:
-        """Begins to look after the namespace."""
+        """Start managing a namespace whose Lease this operator has just acquired."""
         ...
 
     async def report_other_operator(self, namespace: str, other: str) -> None:
-        """Tells people that another operator looks after the namespace, for as long as it does."""
+        """Warn the user that the operator ``other`` manages the namespace. This is repeated for as long as it does."""
         ...
 
     async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
@@ -57,7 +64,13 @@ class LeadershipListener(Protocol):
 
 @dataclass
 class _LeaseState:
-    """The Lease of one namespace; another installation's ``other`` has it since ``since_ms``, told at ``told_ms``."""
+    """The state of the election in one namespace.
+
+    ``live`` is the Lease object as last read or written. ``namespace_deleted`` is set if the Lease cannot be created
+    because the namespace is terminating or gone. ``other_holder`` is an operator of another installation that has held
+    the Lease since ``other_since_ms``; the last warning about it was at ``other_reported_ms``. The last two fields
+    track failing Lease requests in the same way. All times are on the monotonic clock.
+    """
 
     keeper: LeaseKeeper
     live: Object | None = None
@@ -70,7 +83,7 @@ class _LeaseState:
 
 
 class Leadership:
-    """Keeps the Leases of all namespaces that have worlds."""
+    """Acquires and renews the operator's Lease in every namespace that has Worlds."""
 
     def __init__(
         self, kube: KubernetesApi, identity: str, listener: LeadershipListener, *, clock: Callable[[], float]
@@ -83,7 +96,11 @@ class Leadership:
         self._queue: WorkQueue[str] = WorkQueue(clock=clock, max_delay=RETRY_SECONDS)
 
     def term(self, namespace: str) -> int | None:
-        """Returns the term in which this operator looks after the namespace now, None when it does not."""
+        """Return the term (the number of the leadership period) in which this operator holds a namespace's Lease.
+
+        Return None if it does not hold the Lease. Return 0 for a namespace that is being deleted, where no Lease can be
+        created and none is needed.
+        """
         state = self._leases.get(namespace)
         if state is None:
             return None
@@ -93,24 +110,24 @@ class Leadership:
         return state.keeper.view(now)[0] if state.keeper.is_held(now) else None
 
     def check(self, namespace: str, term: int) -> None:
-        """Raises NotLeading unless this operator still looks after the namespace in that term."""
+        """Raise NotLeading unless this operator still holds the namespace's Lease in the given term."""
         if self.term(namespace) != term:
             raise NotLeading(f"Lease {namespace}/{LEASE} is not held any more in term {term}")
 
     def join(self, namespace: str) -> None:
-        """Asks for the Lease of a namespace, once."""
+        """Start competing for the Lease of a namespace. Do nothing if this operator already does."""
         if namespace not in self._leases:
             self._leases[namespace] = _LeaseState(LeaseKeeper(self._identity, TIMINGS))
             self._queue.add(namespace)
 
     @property
     def held(self) -> int:
-        """The number of namespaces that this operator looks after."""
+        """The number of namespaces in which this operator is the leader."""
         return sum(1 for namespace in self._leases if self.term(namespace) is not None)
 
     @property
     def held_by_others(self) -> int:
-        """The number of namespaces that are left to another installation."""
+        """The number of namespaces whose Lease has been reported as held by another installation of the operator."""
         return sum(1 for state in self._leases.values() if state.other_reported_ms is not None)
 
     @property
@@ -119,11 +136,11 @@ class Leadership:
         return [namespace for namespace, state in self._leases.items() if state.failure_reported_ms is not None]
 
     async def run(self) -> None:
-        """Keeps the Leases until cancelled."""
+        """Acquire and renew the Leases until cancelled."""
         await self._queue.run(self.sync_lease, workers=WORKERS, detach_seconds=RETRY_SECONDS / WORKERS)
 
     async def release(self) -> None:
-        """Gives all Leases up, so that the next operator need not wait for them to expire."""
+        """Release all held Leases, so that the next operator does not have to wait for them to expire."""
         held = [(namespace, state) for namespace, state in self._leases.items() if state.keeper.is_held(self._now_ms())]
         outcomes = await asyncio.gather(
             *(self._read_and_update(namespace, state, wanted=False) for namespace, state in held),
@@ -134,7 +151,10 @@ class Leadership:
                 log.warning("Lease %s/%s has to expire: %s", namespace, LEASE, outcome)
 
     async def sync_lease(self, namespace: str) -> float | None:
-        """Reads, decides and writes once; returns when to do it again, None when no world needs the Lease."""
+        """Run one election round for a namespace: read its Lease, then acquire, renew or release it as needed.
+
+        Return the delay in seconds until the next round, or None if the namespace has no Worlds left.
+        """
         state = self._leases[namespace]
         wanted = self._listener.has_worlds(namespace)
         led = self.term(namespace) is not None
@@ -162,7 +182,10 @@ class Leadership:
         return RETRY_SECONDS
 
     async def _read_and_update(self, namespace: str, state: _LeaseState, *, wanted: bool) -> None:
-        """Reads the Lease and writes it if that is due, and takes no longer than until the next time."""
+        """Read a namespace's Lease, and write it if it is due to be acquired, renewed or released.
+
+        Raise KubernetesError if a request fails, or if this takes longer than the interval between two rounds.
+        """
         try:
             async with asyncio.timeout(RETRY_SECONDS):
                 state.live = await self._kube.get("Lease", namespace, LEASE)
@@ -176,8 +199,8 @@ class Leadership:
         except TimeoutError:
             raise KubernetesError(f"Lease {LEASE}: no answer in {RETRY_SECONDS:.0f} s", status=0) from None
         except KubernetesError as error:
-            # Nothing can be made in a namespace that goes. So no other operator is to be kept out, and the Lease is to
-            # be let go.
+            # Nothing can be created in a terminating namespace, not even the Lease. There is then no other operator to
+            # keep out, so we continue without a Lease.
             state.namespace_deleted = state.live is None and (
                 error.status == 404 or "being terminated" in error.message
             )
@@ -188,6 +211,7 @@ class Leadership:
             state.keeper.note_written(started, parse_lease_record(state.live))
 
     async def _write(self, namespace: str, live: Object | None, wanted: LeaseWrite) -> Object:
+        """Create the Lease, or patch it on condition that its resourceVersion is unchanged, and return the result."""
         spec = lease_spec((live or {}).get("spec") or {}, wanted, now=lease_time())
         if live is not None:
             patch = {"metadata": {"resourceVersion": wanted.expected_version}, "spec": spec}
@@ -198,7 +222,11 @@ class Leadership:
         return await self._kube.create(lease)
 
     async def _check_other_operator(self, namespace: str, state: _LeaseState) -> None:
-        """Tells of another installation that has kept the Lease for longer than one that is gone could."""
+        """Warn if an operator of another installation holds the Lease, and repeat the warning every hour.
+
+        The first warning waits for one Lease duration, because the holder may have been uninstalled and its Lease may
+        be about to expire.
+        """
         now = self._now_ms()
         holder = state.keeper.view(now)[1]
         if holder is None:
@@ -218,7 +246,10 @@ class Leadership:
             await self._listener.report_other_operator(namespace, state.other_holder)
 
     async def _report_failure(self, namespace: str, state: _LeaseState, error: KubernetesError) -> None:
-        """Report a lasting failure. Without the Lease no status is written, so the Worlds would just stay Ready."""
+        """Record a failed Lease request, and report it if the failure persists.
+
+        Without the Lease no status is written, so the Worlds would otherwise just stay Ready.
+        """
         now = self._now_ms()
         if state.failing_since_ms is None:
             state.failing_since_ms = now
@@ -234,5 +265,8 @@ class Leadership:
 
 
 def _installation(operator: str) -> str:
-    """Returns what the pods of one Deployment share, which stand by for each other: the name without its last parts."""
+    """Return the Deployment part of an operator's identity, by removing the two suffixes of its pod name.
+
+    Pods of one Deployment are standbys for each other, so they are not reported as competing operators.
+    """
     return operator.rsplit("-", 2)[0]

@@ -12,6 +12,7 @@ from prometheus_client.metrics_core import Metric
 
 from agentworld_operator.controller import Controller
 
+# The samples of a metric that has labels, as (labels, value) pairs.
 Series = list[tuple[dict[str, str], float]]
 
 METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None]] = {
@@ -90,13 +91,17 @@ METRICS: dict[str, tuple[str, str, Callable[[Controller], float | Series] | None
     ),
     "agentworld_operator_api_requests_total": ("counter", "Requests to the API server, by verb", None),
 }
-"""Type, help text and source of every metric; the one without a source is counted by the client of the API server."""
+"""The type, help text and reader function of each metric, by metric name.
+
+The API request counter has no reader function, because its values come from the Kubernetes client.
+"""
 
 
 def build_app(controller: Controller, requests: Counter[str]) -> web.Application:
-    """Returns the application that serves probes and metrics.
+    """Build the HTTP application that serves ``/livez``, ``/readyz`` and ``/metrics``.
 
-    ``/livez`` answers 503 with the reason when only a restart helps, ``/readyz`` until the operator does its work.
+    ``/livez`` returns 503 with the reason if the operator needs a restart. ``/readyz`` also returns 503 until the
+    operator has listed its resources. ``requests`` counts the API server requests by HTTP method.
     """
 
     async def livez(_request: web.Request) -> web.Response:
@@ -115,14 +120,14 @@ def build_app(controller: Controller, requests: Counter[str]) -> web.Application
 
 
 class OperatorMetrics:
-    """Prometheus collector of the operator, which reads everything when it is scraped."""
+    """Prometheus collector that reads the operator's current metric values on every scrape."""
 
     def __init__(self, controller: Controller, requests: Counter[str]):
         self._controller = controller
         self._requests = requests
 
     def collect(self) -> Iterator[Metric]:
-        """Yields every metric, in the order of the table."""
+        """Yield every metric in ``METRICS`` with its current samples."""
         for name, (kind, text, read) in METRICS.items():
             metric = Metric(name.removesuffix("_total"), text, kind)
             if read is None:
@@ -137,4 +142,5 @@ class OperatorMetrics:
 
 
 def _verdict(problem: str | None) -> web.Response:
+    """Return a 503 response with the problem as its text, or a 200 response if there is no problem."""
     return web.Response(text=f"{problem or 'ok'}\n", status=503 if problem else 200)

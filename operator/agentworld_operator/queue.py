@@ -1,7 +1,7 @@
-"""Work queue of worlds to reconcile: coalesced, one worker for each key, retries with backoff.
+"""A deduplicating work queue with delays and exponential backoff, independent of Kubernetes.
 
-It knows nothing of Kubernetes. A key that is added while it is being worked on is worked on once more afterwards, so no
-change is ever missed; a key that is added twice is worked on once, so no change is ever worked on twice.
+Each key is processed by at most one worker at a time. A key that is added while it is being processed is processed once
+more afterwards, so no change is missed. A key that is added several times while it waits is processed only once.
 
 Slow keys cannot starve the others. A free worker goes to the group (the tenant) with the fewest keys in progress, and
 work that blocks all workers is detached from them and continues in the background.
@@ -23,11 +23,15 @@ log = logging.getLogger(__name__)
 
 K = TypeVar("K", bound=Hashable)
 Reconcile = Callable[[K], Awaitable[float | None]]
-"""Works on one key; returns after how many seconds it wants to be called again, or None."""
+"""A function that processes one key, and returns the delay in seconds until its next run, or None for no next run."""
 
 
 class WorkQueue(Generic[K]):
-    """Holds keys until their time has come and hands each to one worker at a time."""
+    """A queue that holds each key until it is due, and then passes it to one worker at a time.
+
+    A key whose processing raises is retried with a backoff from ``base_delay`` to ``max_delay`` seconds. ``group_of``
+    maps a key to the group that is used for fair scheduling.
+    """
 
     def __init__(
         self,
@@ -42,7 +46,7 @@ class WorkQueue(Generic[K]):
         self._max_delay = max_delay
         self._group_of = group_of
         self._due: dict[K, float] = {}
-        """When each key is due. A key that is in progress and also due is worked on again afterwards."""
+        """The time at which each key is due. A key that is both in progress and due is processed again afterwards."""
         self._busy: set[K] = set()
         self._attached: list[K] = []
         """The keys in progress that occupy a worker, oldest first."""
@@ -54,7 +58,7 @@ class WorkQueue(Generic[K]):
         self.failed = 0
 
     def add(self, key: K, *, delay: float = 0.0) -> None:
-        """Asks for a reconcile of the key in ``delay`` seconds, or earlier when that was asked for already."""
+        """Schedule a key to be processed in ``delay`` seconds, unless it is already scheduled for an earlier time."""
         due = self._clock() + max(delay, 0.0)
         if key in self._due and self._due[key] <= due:
             return
@@ -62,24 +66,25 @@ class WorkQueue(Generic[K]):
         self._wake.set()
 
     def depth(self) -> int:
-        """Returns how many keys are due or worked on; those that wait for their time do not count."""
+        """Return the number of keys that are due or in progress. Keys that are scheduled for later do not count."""
         now = self._clock()
         return len(self._busy.union(key for key, due in self._due.items() if due <= now))
 
     def age(self) -> float:
-        """Returns for how many seconds the longest waiting key is overdue."""
+        """Return how many seconds the most overdue key is past its due time, or 0 if no key is overdue."""
         now = self._clock()
         return max((now - due for due in self._due.values() if due < now), default=0.0)
 
     def stalled(self) -> float:
-        """Returns for how many seconds a key is overdue while no worker has ended its work on any."""
+        """Return for how many seconds a key has been overdue without any worker finishing a key."""
         return min(self.age(), self._clock() - self._last_finished_at)
 
     async def run(self, reconcile: Reconcile[K], *, workers: int = 4, detach_seconds: float | None = None) -> None:
-        """Works on keys until cancelled.
+        """Call ``reconcile`` for each due key, with up to ``workers`` concurrent calls, until cancelled.
 
-        If all workers stay busy for ``detach_seconds``, the oldest work continues without one. This adds at most one
-        task in each such period, and none while the workers are merely loaded and keep finishing keys.
+        If all workers stay busy for ``detach_seconds``, the oldest call continues in the background and frees its
+        worker. This adds at most one task in each such period, and none while the workers are merely loaded and keep
+        finishing keys.
         """
         async with asyncio.TaskGroup() as group:
             while True:
@@ -91,6 +96,7 @@ class WorkQueue(Generic[K]):
                 group.create_task(self._work(reconcile, key))
 
     async def _free_worker(self, detach_seconds: float | None) -> None:
+        """Wait for a worker to become free. After ``detach_seconds``, free one by detaching the oldest call from it."""
         self._worker_freed.clear()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(detach_seconds):
@@ -99,6 +105,7 @@ class WorkQueue(Generic[K]):
             log.debug("%s: is slow, and continues in the background", self._attached.pop(0))
 
     async def _work(self, reconcile: Reconcile[K], key: K) -> None:
+        """Process one key, and schedule it again if it asks for that or fails."""
         delay: float | None
         try:
             delay = await reconcile(key)
@@ -106,7 +113,7 @@ class WorkQueue(Generic[K]):
             delay = self._record_failure(key)
             log.warning("%s: %s; again in %.1f s", key, error, delay)
         except Exception:
-            # The queue must outlive whatever goes wrong with one key.
+            # An unexpected error for one key must not stop the queue.
             delay = self._record_failure(key)
             log.exception("%s: failed; again in %.1f s", key, delay)
         else:
@@ -122,6 +129,7 @@ class WorkQueue(Generic[K]):
         self._wake.set()  # the key may have become due while it was in progress
 
     async def _next(self) -> K:
+        """Wait until a key is due and not in progress, then remove it from the schedule and return it."""
         while True:
             now = self._clock()
             waiting = {key: due for key, due in self._due.items() if key not in self._busy}
@@ -140,6 +148,7 @@ class WorkQueue(Generic[K]):
         return chosen
 
     def _record_failure(self, key: K) -> float:
+        """Count a failure of the key, and return the backoff in seconds until its retry."""
         count = self._failures[key] = self._failures.get(key, 0) + 1
         self.failed += 1
         return backoff_delay(count, initial=self._base_delay, maximum=self._max_delay)

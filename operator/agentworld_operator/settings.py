@@ -1,4 +1,4 @@
-"""Settings of the operator from its environment variables."""
+"""The operator's settings, which are read from environment variables."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The operator's settings; no namespaces means all of them.
+    """The operator's settings.
 
-    ``own_name`` is by what other operators know this one; empty means that it has to be made up. ``node_readers`` are
-    NetworkPolicyPeers that may read validators' metrics.
+    ``namespaces`` are the namespaces to watch; an empty tuple means all. ``own_name`` identifies this operator in
+    leader election; if it is empty, the host name and process ID are used. ``node_readers`` are the NetworkPolicyPeers
+    that may read the validators' metrics.
     """
 
     namespaces: tuple[str, ...] = ()
@@ -42,7 +43,7 @@ class Settings:
 
 
 def settings_from(environment: Mapping[str, str]) -> Settings:
-    """Returns the settings that the environment gives, or raises InvalidField that names the variable."""
+    """Parse the settings from environment variables. Raise InvalidField, naming the variable, for an invalid value."""
     namespaces = tuple(part.strip() for part in environment.get("WATCH_NAMESPACES", "").split(",") if part.strip())
     for namespace in namespaces:
         if not is_id(namespace):
@@ -80,6 +81,7 @@ def _node_user_id(environment: Mapping[str, str]) -> int | None:
 
 
 def _ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
+    """Parse the variable ``name`` as comma-separated TCP ports. Return an empty tuple if it is unset."""
     texts = [part.strip() for part in environment.get(name, "").split(",") if part.strip()]
     if not all(text.isdecimal() and 0 < int(text) <= 65_535 for text in texts):
         raise InvalidField("are no ports", field=name, value=environment[name], remedy="give numbers, such as 443,6443")
@@ -87,6 +89,7 @@ def _ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
 
 
 def _peers(environment: Mapping[str, str], name: str) -> tuple[Mapping[str, Any], ...]:
+    """Parse the variable ``name`` as a JSON list of NetworkPolicyPeers. Return an empty tuple if it is unset."""
     text = environment.get(name, "") or "[]"
     try:
         peers = json.loads(text)
@@ -103,6 +106,7 @@ def _peers(environment: Mapping[str, str], name: str) -> tuple[Mapping[str, Any]
 
 
 def _number(environment: Mapping[str, str], name: str, default: int, *, minimum: int, maximum: int) -> int:
+    """Parse the variable ``name`` as an integer within inclusive bounds. Return ``default`` if it is unset."""
     text = environment.get(name, "")
     if not text:
         return default

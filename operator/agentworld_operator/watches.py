@@ -26,17 +26,17 @@ from agentworld_operator.kube import KINDS, OWN_KINDS, in_cluster, server_addres
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 30.0
-"""Seconds before watches that have ended begin again; each time twice as long."""
+"""The backoff before kopf is restarted. The delay doubles with each restart, up to the maximum."""
 
 OnEvent = Callable[[str, str, dict[str, Any]], object]
-"""Takes in one event: the kind, what happened, and the object."""
+"""Callback for a watch event. It receives the object's kind, the event type (such as ``DELETED``) and the object."""
 
 
 async def watch_forever(controller: Controller, scope: Scope) -> None:
-    """Run kopf for one scope until cancelled, and restart it whenever it ends.
+    """Run kopf for one scope until cancelled, and restart it whenever it exits.
 
-    kopf ends all its watches when one of them fails, for example with a lasting error of the API server or a rejected
-    token. Each watched namespace therefore has its own kopf.
+    kopf stops all its watches when one of them fails, for example with a persistent API server error or a rejected
+    token. Each watched namespace therefore has its own kopf instance.
     """
     loop = asyncio.get_running_loop()
     backoff = Backoff(initial=FIRST_PAUSE, maximum=LONGEST_PAUSE)
@@ -45,13 +45,13 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
         loop.call_soon_threadsafe(controller.on_event, kind, event, obj)
 
     while True:
-        # Watches on kinds that the API server does not know yet would never begin.
+        # Wait for a successful list. If the CRDs are not installed when kopf starts, it never watches them.
         await scope.readable.wait()
         scope.restart_watches.clear()
         began = loop.time()
         try:
             await _until_set(scope.restart_watches, _in_thread(functools.partial(_kopf, on_event, scope.namespace)))
-        except Exception as error:  # noqa: BLE001 - whatever ended the watches, they have to begin again
+        except Exception as error:  # noqa: BLE001 - the watches must restart after any error
             log.warning("the watches of %s have ended: %s: %s", scope, type(error).__name__, error)
         if loop.time() - began > 2 * LONGEST_PAUSE:
             backoff.reset()
@@ -74,7 +74,10 @@ async def _until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> N
 
 
 async def _kopf(on_event: OnEvent, namespace: str | None) -> None:
-    """Runs kopf until its first task ends; ``kopf.operator`` would then wait for the others, which may be for ever."""
+    """Run kopf on a namespace (None for the whole cluster) until the first of its tasks exits.
+
+    ``kopf.operator`` is not used because it would then wait for the remaining tasks, which may never finish.
+    """
     tasks = await kopf.spawn_tasks(
         registry=watch_registry(on_event),
         settings=watch_settings(),
@@ -88,19 +91,22 @@ async def _kopf(on_event: OnEvent, namespace: str | None) -> None:
 
 
 async def _in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Runs a coroutine in a thread and an event loop of its own, at whose end no task of it is left."""
+    """Run a coroutine in a new thread with its own event loop, and cancel all tasks that it leaves behind.
+
+    Cancelling the caller cancels the coroutine and waits for the thread to finish.
+    """
     begun: concurrent.futures.Future[Callable[[], object]] = concurrent.futures.Future()
 
     async def run() -> None:
         task, loop = asyncio.ensure_future(work()), asyncio.get_running_loop()
-        # What kopf's own tasks end with it has logged.
+        # kopf has already logged the exceptions of its own tasks.
         loop.set_exception_handler(lambda _, context: log.debug("watches: %s", context.get("message")))
         begun.set_result(lambda: loop.call_soon_threadsafe(task.cancel))
         await asyncio.wait([task])
         while others := asyncio.all_tasks() - {asyncio.current_task()}:
             for other in others:
                 other.cancel()
-            # Some go on after they were cancelled once.
+            # Some tasks ignore the first cancellation, so cancel them again after a second.
             await asyncio.wait(others, timeout=1)
         if not task.cancelled():
             task.result()
@@ -118,11 +124,14 @@ async def _in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 WATCHED_CHILDREN = ("Pod", "Lease", "Secret", "ConfigMap", "Deployment", "Service", "PersistentVolumeClaim")
-"""What is made for a world and matters at once when it changes or is gone; all else waits for the next look."""
+"""The kinds of child objects whose change or deletion triggers a reconcile immediately.
+
+Changes to other kinds are noticed at the next periodic reconcile.
+"""
 
 
 def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
-    """Returns kopf's registry with one handler a kind, which only hands the event on."""
+    """Build a kopf registry with a login handler, and one handler per watched kind that calls ``on_event``."""
     registry = kopf.OperatorRegistry()
 
     def watch(kind: str, **filters: Any) -> None:
@@ -141,7 +150,7 @@ def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
     def login(**arguments: Any) -> kopf.ConnectionInfo | None:
         if in_cluster():
             found = kopf.login_with_service_account(**arguments)
-            # By its address, as everything else reaches it: the watches must not need names to work.
+            # Connect by IP address, like the operator's API client, so that the watches do not depend on DNS.
             return found and dataclasses.replace(found, server=server_address())
         return kopf.login_with_kubeconfig(**arguments)
 
@@ -149,7 +158,7 @@ def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
 
 
 class _NoDiffBase(kopf.DiffBaseStorage):
-    """Stores no previous state of objects.
+    """A kopf diff base storage that stores no previous state of objects.
 
     kopf's default parses an annotation as JSON before every event. If a user put other text there, kopf would drop all
     events of that object.
@@ -163,7 +172,10 @@ class _NoDiffBase(kopf.DiffBaseStorage):
 
 
 def watch_settings() -> kopf.OperatorSettings:
-    """Returns kopf's settings: no events, annotations and finalizers of its own; watches that do not stay deaf."""
+    """Build settings under which kopf only watches, and writes no Events, annotations or finalizers.
+
+    Watch requests have timeouts, so that a connection that silently stops delivering events is reopened.
+    """
     settings = kopf.OperatorSettings()
     settings.posting.enabled = False
     settings.persistence.finalizer = f"{GROUP}/unused"
@@ -172,11 +184,12 @@ def watch_settings() -> kopf.OperatorSettings:
     settings.watching.server_timeout = 600
     settings.watching.client_timeout = 660
     settings.networking.request_timeout = 20
-    # No worker_limit: there is a worker for each object that changes, and one that finds no place tells nothing.
+    # Leave worker_limit unset. kopf starts one worker per changed object, and an object that gets no worker slot
+    # delivers no events.
     settings.execution.max_workers = 2
-    # It would kill the whole process, whose end is not the thread's matter.
+    # After this timeout kopf would kill the whole process, although only one watch thread is stopping.
     settings.process.ultimate_exiting_timeout = None
-    # Our kinds are there before the watches begin, and we have no right to read the definitions.
+    # The CRDs exist before the watches start, and the operator has no permission to read them.
     settings.scanning.disabled = True
     for kind in WATCHED_CHILDREN:
         settings.watching.label_selectors[KINDS[kind].plural] = WORLD_LABEL
