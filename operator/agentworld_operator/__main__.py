@@ -21,15 +21,15 @@ def main() -> None:
 
     try:
         run()
-    except SystemExit as end:
-        if not isinstance(end.code, int):
+    except SystemExit as exit_request:
+        if not isinstance(exit_request.code, int):
             raise
         # The graceful shutdown is complete. Skip the interpreter's teardown, which takes seconds and would delay the
         # operator that replaces this one.
         logging.shutdown()
         sys.stdout.flush()
         sys.stderr.flush()
-        os._exit(end.code)
+        os._exit(exit_request.code)
 
 
 if __name__ == "__main__":

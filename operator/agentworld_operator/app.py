@@ -31,31 +31,31 @@ from agentworld_operator.watches import watch_forever
 log = logging.getLogger(__name__)
 
 # Exit codes.
-FAILED, USAGE = 1, 2
+EXIT_FAILED, EXIT_USAGE = 1, 2
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the ``run`` or ``check`` subcommand, and exit with its exit code."""
-    given = _parser().parse_args(arguments)
+    options = _parser().parse_args(arguments)
     try:
         settings = settings_from(os.environ)
     except AgentWorldError as error:
         sys.stderr.write(f"error: {visible(str(error))}\n")
-        sys.exit(USAGE)
+        sys.exit(EXIT_USAGE)
     handler = logging.StreamHandler()
     handler.setFormatter(_LogFormatter("%(asctime)s %(levelname)-7s %(name)s: %(message)s"))
-    handler.addFilter(_in_a_sentence)
+    handler.addFilter(_drop_kopf_traceback)
     logging.basicConfig(level=settings.log_level.upper(), handlers=[handler])
     # At lower levels kopf logs a line for every watch event.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
     # kopf warns that it cannot handle signals outside the main thread. We handle them ourselves.
     logging.getLogger("kopf._core.reactor.running").setLevel(logging.ERROR)
-    command = _check if given.command == "check" else _run
+    command = _check if options.command == "check" else _run
     try:
-        sys.exit(asyncio.run(_until_told(command(settings))))
+        sys.exit(asyncio.run(_run_until_signal(command(settings))))
     except AgentWorldError as error:
         sys.stderr.write(f"error: {visible(str(error))}\n")
-        sys.exit(FAILED)
+        sys.exit(EXIT_FAILED)
 
 
 class _LogFormatter(logging.Formatter):
@@ -66,7 +66,7 @@ class _LogFormatter(logging.Formatter):
         return visible(super().format(record))
 
 
-def _in_a_sentence(record: logging.LogRecord) -> bool:
+def _drop_kopf_traceback(record: logging.LogRecord) -> bool:
     """Remove the traceback from a kopf log record, and return True so that the record is still logged.
 
     kopf attaches a traceback to every API server error, although the message is enough.
@@ -97,11 +97,11 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-async def _until_told(work: Coroutine[Any, Any, int]) -> int:
+async def _run_until_signal(work: Coroutine[Any, Any, int]) -> int:
     """Run a coroutine and return its exit code. On SIGTERM or SIGINT, cancel it and return 0."""
     task = asyncio.ensure_future(work)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(signal_number, task.cancel)
     try:
         return await task
     except asyncio.CancelledError:
@@ -118,23 +118,23 @@ async def _check(settings: Settings) -> int:
             for namespace in settings.namespaces or (None,):
                 where = f"in namespace {namespace}" if namespace else "in all namespaces"
                 try:
-                    found = await kube.find(kind, namespace)
+                    resources = await kube.find(kind, namespace)
                 except KubernetesError as error:
                     failures += 1
-                    _say(f"{kind}: cannot be read {where}: {_advice(error)}")
+                    _print_line(f"{kind}: cannot be read {where}: {_explain_list_error(error)}")
                 else:
-                    _say(f"{kind}: {len(found)} {where}")
+                    _print_line(f"{kind}: {len(resources)} {where}")
     finally:
         await kube.close()
-    _say("ok" if not failures else f"{failures} of the checks failed")
-    return FAILED if failures else 0
+    _print_line("ok" if not failures else f"{failures} of the checks failed")
+    return EXIT_FAILED if failures else 0
 
 
-def _say(text: str) -> None:
+def _print_line(text: str) -> None:
     sys.stdout.write(f"{visible(text)}\n")
 
 
-def _advice(error: KubernetesError) -> str:
+def _explain_list_error(error: KubernetesError) -> str:
     """Return the message for a failed list request, with a hint if the CRDs or RBAC permissions are missing."""
     if error.status == 404:
         return "the API server does not know it; install the custom resource definitions (crds.enabled of the chart)"
@@ -170,8 +170,8 @@ async def _serve(controller: Controller, requests: Counter[str], settings: Setti
     try:
         await web.TCPSite(runner, port=settings.http_port).start()
     except OSError as error:
-        says = f"cannot be listened on: {error.strerror}"
-        raise InvalidField(says, field="HTTP_PORT", value=settings.http_port, remedy="use another port") from error
+        message = f"cannot be listened on: {error.strerror}"
+        raise InvalidField(message, field="HTTP_PORT", value=settings.http_port, remedy="use another port") from error
     tasks = [
         *(
             asyncio.create_task(watch_forever(controller, scope), name="watches")

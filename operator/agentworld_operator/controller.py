@@ -35,7 +35,7 @@ from agentworld_operator.resources.objects import Object, digest_of, label, uid_
 
 log = logging.getLogger(__name__)
 
-BLOCKS_SECONDS = 10.0
+BLOCK_STATUS_INTERVAL_SECONDS = 10.0
 """The minimum time between reconciles of a World whose only change is new blocks. Each one writes the status."""
 
 STUCK_SECONDS = 180.0
@@ -47,7 +47,7 @@ A long wait alone is not a failure, because it is normal when many Worlds are qu
 FAILING_SECONDS = 60.0
 """A World whose reconciles have failed for this long gets the reason ReconcileFailed."""
 
-REPORT_SECONDS = 20.0
+REPORT_TIMEOUT_SECONDS = 20.0
 """The timeout for writing ReconcileFailed to the status.
 
 Added to the reconcile timeout, it stays below STUCK_SECONDS.
@@ -118,9 +118,11 @@ class Controller:
         if scope is None:
             return
         key = scope.watches.on_event(kind, event, obj)
-        given_up = kind == "World" and event == "DELETED" and (obj.get("spec") or {}).get("deletionPolicy") == "Delete"
+        deletes_data = (
+            kind == "World" and event == "DELETED" and (obj.get("spec") or {}).get("deletionPolicy") == "Delete"
+        )
         # With ``kubectl delete --cascade=orphan`` the user keeps all objects, regardless of the policy.
-        if given_up and "orphan" not in (obj["metadata"].get("finalizers") or []):
+        if deletes_data and "orphan" not in (obj["metadata"].get("finalizers") or []):
             self._context.given_up.add((str(obj["metadata"]["namespace"]), uid_of(obj)))
         if key is not None:
             self.queue.add(key)
@@ -150,12 +152,12 @@ class Controller:
 
     async def report_other_operator(self, namespace: str, other: str) -> None:
         """Warn, in the log and in an Event on each World, that the operator ``other`` manages the namespace."""
-        says = (
+        message = (
             f"operator {other} looks after namespace {namespace} and holds its Lease {LEASE}; operator {self._name}"
             " watches it too and does nothing there. Uninstall one of them, or give them different watchNamespaces"
         )
-        log.warning("%s", says)
-        await self._warn_worlds(namespace, reasons.OTHER_OPERATOR, says)
+        log.warning("%s", message)
+        await self._warn_worlds(namespace, reasons.OTHER_OPERATOR, message)
 
     async def report_lease_failure(self, namespace: str, error: KubernetesError) -> None:
         """Post a warning Event on each World of a namespace for which the Lease requests keep failing."""
@@ -201,9 +203,9 @@ class Controller:
     @property
     def degraded_reasons(self) -> dict[str, str]:
         """The condition reason of each World that is invalid, degraded or fails to reconcile, by ``namespace/name``."""
-        found = {key: last.outcome.trouble for key, last in self._last_reconciles.items()}
-        found |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
-        return {f"{key.namespace}/{key.name}": reason for key, reason in found.items() if reason}
+        reason_by_key = {key: last.outcome.trouble for key, last in self._last_reconciles.items()}
+        reason_by_key |= {key: reasons.RECONCILE_FAILED for key in self._failing_since if self._keeps_failing(key)}
+        return {f"{key.namespace}/{key.name}": reason for key, reason in reason_by_key.items() if reason}
 
     @property
     def unconfirmed(self) -> int:
@@ -216,8 +218,8 @@ class Controller:
 
         Worlds that have none are omitted.
         """
-        found = {f"{key.namespace}/{key.name}": last.outcome.outdated for key, last in self._last_reconciles.items()}
-        return {world: count for world, count in found.items() if count}
+        counts = {f"{key.namespace}/{key.name}": last.outcome.outdated for key, last in self._last_reconciles.items()}
+        return {world: count for world, count in counts.items() if count}
 
     @property
     def event_counts(self) -> Mapping[str, int]:
@@ -233,7 +235,7 @@ class Controller:
         try:
             listed = {kind: await self._list(scope, kind) for kind in OWN_KINDS}
         except Exception as error:
-            message = f"cannot list {scope}: {_describe(error)}"
+            message = f"cannot list {scope}: {_describe_error(error)}"
             if message != scope.error:
                 remedy = "check that it exists, and that the chart's CRDs and RoleBinding are installed"
                 is_internal = not isinstance(error, AgentWorldError)
@@ -253,16 +255,16 @@ class Controller:
     async def _list(self, scope: Scope, kind: str) -> list[Object]:
         """List the objects of one kind in a scope, queue their Worlds, and return the objects."""
         try:
-            found = await self._context.kube.find(kind, scope.namespace)
+            resources = await self._context.kube.find(kind, scope.namespace)
         except KubernetesError as error:
             # Deleting a namespace deletes our RoleBinding in it, so the API server answers 403.
             if kind == "World" and error.status in (403, 404):
                 self._abandon(scope)
             raise
-        for obj in found:
+        for obj in resources:
             if (key := world_of(kind, obj)) is not None:
                 self.queue.add(key)
-        return found
+        return resources
 
     def _abandon(self, scope: Scope) -> None:
         """Stop the watches, polls and Lease renewals of a scope until it can be listed again."""
@@ -332,8 +334,8 @@ class Controller:
             self._failing_since.setdefault(key, started)
             if self._keeps_failing(key):
                 try:
-                    async with asyncio.timeout(REPORT_SECONDS):
-                        await report_failure(context, key.namespace, key.name, _describe(error))
+                    async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
+                        await report_failure(context, key.namespace, key.name, _describe_error(error))
                 except (KubernetesError, TimeoutError) as report_error:
                     log.warning("%s: cannot write the failure to its status: %r", key, report_error)
             raise
@@ -364,12 +366,15 @@ class Controller:
     async def _poll_world(self, key: WorldKey, last: _LastReconcile) -> None:
         """Poll one World, and queue it if its observed state differs from that of its last reconcile."""
         context = self._contexts.get(key)
-        blocks = self._clock() >= last.finished_at + BLOCKS_SECONDS
+        new_blocks_count = self._clock() >= last.finished_at + BLOCK_STATUS_INTERVAL_SECONDS
         if context is None or key in self._polling:  # the World was just deleted, or its last poll is running
             return
         self._polling.add(key)
         try:
-            if await needs_reconcile(context, last.outcome, blocks=blocks) and self._last_reconciles.get(key) is last:
+            if (
+                await needs_reconcile(context, last.outcome, blocks=new_blocks_count)
+                and self._last_reconciles.get(key) is last
+            ):
                 self.queue.add(key)
         except Exception as error:
             log.warning("%s: polling failed: %s", key, error, exc_info=not isinstance(error, AgentWorldError))
@@ -392,7 +397,7 @@ class Controller:
                 rounds.create_task(self.poll())
 
 
-def _describe(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """Return a description of an error that is safe to show in a status.
 
     Only the type of an unexpected exception is given, because its text could contain a secret.
@@ -437,14 +442,14 @@ class WatchMemory:
         """
         key = (kind, uid_of(obj))
         digest = _digest(kind, obj)
-        news = event == "DELETED" or self._digests.get(key) != digest
+        has_changed = event == "DELETED" or self._digests.get(key) != digest
         if event == "DELETED":
             self._digests.pop(key, None)
             self._versions.pop(key, None)
         else:
             self._digests[key] = digest
             self._versions[key] = str(obj["metadata"].get("resourceVersion", ""))
-        return world_of(kind, obj) if news else None
+        return world_of(kind, obj) if has_changed else None
 
     def check(self, kind: str, listed: Iterable[Mapping[str, Any]]) -> None:
         """Compare a fresh list of one kind with the events seen so far, and update ``deaf``.
@@ -470,8 +475,8 @@ def world_of(kind: str, obj: Mapping[str, Any]) -> WorldKey | None:
     namespace = str(obj["metadata"].get("namespace", ""))
     if kind == "World":
         return WorldKey(namespace, str(obj["metadata"]["name"]))
-    named = str((obj.get("spec") or {}).get("world") or "")
-    name = named if kind in OWN_KINDS else label(obj, WORLD_LABEL)
+    spec_world = str((obj.get("spec") or {}).get("world") or "")
+    name = spec_world if kind in OWN_KINDS else label(obj, WORLD_LABEL)
     return WorldKey(namespace, name) if name else None
 
 

@@ -44,8 +44,8 @@ class Kind:
         A ``namespace`` of None addresses the collection across all namespaces.
         """
         root = "/api/v1" if self.api_version == "v1" else f"/apis/{self.api_version}"
-        middle = f"/namespaces/{namespace}" if namespace else ""
-        return "/".join(part for part in (f"{root}{middle}/{self.plural}", name, subresource) if part)
+        namespace_part = f"/namespaces/{namespace}" if namespace else ""
+        return "/".join(part for part in (f"{root}{namespace_part}/{self.plural}", name, subresource) if part)
 
 
 KINDS = {
@@ -109,8 +109,8 @@ class KubernetesApi:
                 "GET", KINDS[kind].path(namespace), query=query + ([("continue", token)] if token else [])
             )
             # The API server omits apiVersion and kind from the items of a list.
-            shared = {"apiVersion": KINDS[kind].api_version, "kind": kind}
-            items += [{**shared, **item} for item in page.get("items") or []]
+            type_meta = {"apiVersion": KINDS[kind].api_version, "kind": kind}
+            items += [{**type_meta, **item} for item in page.get("items") or []]
             token = page.get("metadata", {}).get("continue", "")
             if not token:
                 return items

@@ -38,7 +38,7 @@ Requests that hang in a few namespaces must not delay the rest.
 """
 UNAVAILABLE_MS = 60_000
 """A namespace whose Lease cannot be read or written for this long is reported."""
-TELL_AGAIN_MS = 3_600_000
+REPEAT_WARNING_MS = 3_600_000
 """The interval at which a warning Event is repeated. It matches the time for which the API server retains Events."""
 
 
@@ -157,7 +157,7 @@ class Leadership:
         """
         state = self._leases[namespace]
         wanted = self._listener.has_worlds(namespace)
-        led = self.term(namespace) is not None
+        was_leader = self.term(namespace) is not None
         try:
             await self._read_and_update(namespace, state, wanted=wanted)
         except (AlreadyExists, Conflict):
@@ -174,7 +174,7 @@ class Leadership:
             if self._listener.has_worlds(namespace):
                 self.join(namespace)
             return None
-        if not led and self.term(namespace) is not None:
+        if not was_leader and self.term(namespace) is not None:
             log.info("namespace %s is looked after from here, in term %s of its Lease", namespace, self.term(namespace))
             state.other_holder, state.other_reported_ms = "", None
             self._listener.on_lease_acquired(namespace)
@@ -239,7 +239,7 @@ class Leadership:
         due = (
             state.other_since_ms + TIMINGS.duration_ms
             if state.other_reported_ms is None
-            else state.other_reported_ms + TELL_AGAIN_MS
+            else state.other_reported_ms + REPEAT_WARNING_MS
         )
         if now > due:
             state.other_reported_ms = now
@@ -255,7 +255,7 @@ class Leadership:
             state.failing_since_ms = now
         due_ms = state.failing_since_ms + UNAVAILABLE_MS
         if state.failure_reported_ms is not None:
-            due_ms = state.failure_reported_ms + TELL_AGAIN_MS
+            due_ms = state.failure_reported_ms + REPEAT_WARNING_MS
         if now >= due_ms:
             state.failure_reported_ms = now
             await self._listener.report_lease_failure(namespace, error)

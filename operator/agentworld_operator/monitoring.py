@@ -105,10 +105,10 @@ def build_app(controller: Controller, requests: Counter[str]) -> web.Application
     """
 
     async def livez(_request: web.Request) -> web.Response:
-        return _verdict(controller.liveness_error())
+        return _probe_response(controller.liveness_error())
 
     async def readyz(_request: web.Request) -> web.Response:
-        return _verdict(controller.liveness_error() or controller.readiness_error())
+        return _probe_response(controller.liveness_error() or controller.readiness_error())
 
     async def metrics(_request: web.Request) -> web.Response:
         page = generate_latest(OperatorMetrics(controller, requests))
@@ -128,19 +128,19 @@ class OperatorMetrics:
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric in ``METRICS`` with its current samples."""
-        for name, (kind, text, read) in METRICS.items():
-            metric = Metric(name.removesuffix("_total"), text, kind)
+        for name, (kind, help_text, read) in METRICS.items():
+            metric = Metric(name.removesuffix("_total"), help_text, kind)
             if read is None:
                 for verb, count in sorted(self._requests.items()):
                     metric.add_sample(name, {"verb": verb}, count)
             else:
-                found = read(self._controller)
-                series: Series = found if isinstance(found, list) else [({}, found)]
+                reading = read(self._controller)
+                series: Series = reading if isinstance(reading, list) else [({}, reading)]
                 for labels, value in series:
                     metric.add_sample(name, labels, value)
             yield metric
 
 
-def _verdict(problem: str | None) -> web.Response:
+def _probe_response(problem: str | None) -> web.Response:
     """Return a 503 response with the problem as its text, or a 200 response if there is no problem."""
     return web.Response(text=f"{problem or 'ok'}\n", status=503 if problem else 200)

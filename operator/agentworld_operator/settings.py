@@ -65,11 +65,11 @@ def settings_from(environment: Mapping[str, str]) -> Settings:
             pull_policy=environment.get("NODE_IMAGE_PULL_POLICY", "") or DEFAULT_IMAGE.pull_policy,
             user_id=_node_user_id(environment),
         ),
-        api_server_ports=_ports(environment, "API_SERVER_PORTS") or Settings.api_server_ports,
-        node_readers=_peers(environment, "NODE_READERS"),
+        api_server_ports=_parse_ports(environment, "API_SERVER_PORTS") or Settings.api_server_ports,
+        node_readers=_parse_peers(environment, "NODE_READERS"),
         log_level=level,
-        http_port=_number(environment, "HTTP_PORT", Settings.http_port, minimum=0, maximum=65_535),
-        workers=_number(environment, "WORKERS", Settings.workers, minimum=1, maximum=64),
+        http_port=_parse_int(environment, "HTTP_PORT", Settings.http_port, minimum=0, maximum=65_535),
+        workers=_parse_int(environment, "WORKERS", Settings.workers, minimum=1, maximum=64),
     )
 
 
@@ -77,10 +77,10 @@ def _node_user_id(environment: Mapping[str, str]) -> int | None:
     """Return the user ID that nodes run as, or None if the cluster should choose it."""
     if environment.get("NODE_USER_ID") == "any":
         return None
-    return _number(environment, "NODE_USER_ID", USER_ID, minimum=1, maximum=2**31 - 1)
+    return _parse_int(environment, "NODE_USER_ID", USER_ID, minimum=1, maximum=2**31 - 1)
 
 
-def _ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
+def _parse_ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
     """Parse the variable ``name`` as comma-separated TCP ports. Return an empty tuple if it is unset."""
     texts = [part.strip() for part in environment.get(name, "").split(",") if part.strip()]
     if not all(text.isdecimal() and 0 < int(text) <= 65_535 for text in texts):
@@ -88,7 +88,7 @@ def _ports(environment: Mapping[str, str], name: str) -> tuple[int, ...]:
     return tuple(int(text) for text in texts)
 
 
-def _peers(environment: Mapping[str, str], name: str) -> tuple[Mapping[str, Any], ...]:
+def _parse_peers(environment: Mapping[str, str], name: str) -> tuple[Mapping[str, Any], ...]:
     """Parse the variable ``name`` as a JSON list of NetworkPolicyPeers. Return an empty tuple if it is unset."""
     text = environment.get(name, "") or "[]"
     try:
@@ -105,7 +105,7 @@ def _peers(environment: Mapping[str, str], name: str) -> tuple[Mapping[str, Any]
     return tuple(peers)
 
 
-def _number(environment: Mapping[str, str], name: str, default: int, *, minimum: int, maximum: int) -> int:
+def _parse_int(environment: Mapping[str, str], name: str, default: int, *, minimum: int, maximum: int) -> int:
     """Parse the variable ``name`` as an integer within inclusive bounds. Return ``default`` if it is unset."""
     text = environment.get(name, "")
     if not text:

@@ -25,7 +25,7 @@ from agentworld_operator.kube import KINDS, OWN_KINDS, in_cluster, server_addres
 
 log = logging.getLogger(__name__)
 
-FIRST_PAUSE, LONGEST_PAUSE = 1.0, 30.0
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 30.0
 """The backoff before kopf is restarted. The delay doubles with each restart, up to the maximum."""
 
 OnEvent = Callable[[str, str, dict[str, Any]], object]
@@ -39,7 +39,7 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
     token. Each watched namespace therefore has its own kopf instance.
     """
     loop = asyncio.get_running_loop()
-    backoff = Backoff(initial=FIRST_PAUSE, maximum=LONGEST_PAUSE)
+    backoff = Backoff(initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
 
     def on_event(kind: str, event: str, obj: dict[str, Any]) -> None:
         loop.call_soon_threadsafe(controller.on_event, kind, event, obj)
@@ -48,19 +48,21 @@ async def watch_forever(controller: Controller, scope: Scope) -> None:
         # Wait for a successful list. If the CRDs are not installed when kopf starts, it never watches them.
         await scope.readable.wait()
         scope.restart_watches.clear()
-        began = loop.time()
+        started_at = loop.time()
         try:
-            await _until_set(scope.restart_watches, _in_thread(functools.partial(_kopf, on_event, scope.namespace)))
+            await _run_until_set(
+                scope.restart_watches, _run_in_thread(functools.partial(_run_kopf, on_event, scope.namespace))
+            )
         except Exception as error:  # noqa: BLE001 - the watches must restart after any error
             log.warning("the watches of %s have ended: %s: %s", scope, type(error).__name__, error)
-        if loop.time() - began > 2 * LONGEST_PAUSE:
+        if loop.time() - started_at > 2 * MAX_BACKOFF_SECONDS:
             backoff.reset()
         log.info("the watches of %s begin again in %.0f s", scope, backoff.delay)
         await asyncio.sleep(backoff.delay)
         backoff.increase()
 
 
-async def _until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
+async def _run_until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
     """Run a coroutine, and cancel it when the event is set."""
     task, waiter = asyncio.create_task(work), asyncio.create_task(event.wait())
     try:
@@ -73,7 +75,7 @@ async def _until_set(event: asyncio.Event, work: Coroutine[Any, Any, None]) -> N
         task.result()
 
 
-async def _kopf(on_event: OnEvent, namespace: str | None) -> None:
+async def _run_kopf(on_event: OnEvent, namespace: str | None) -> None:
     """Run kopf on a namespace (None for the whole cluster) until the first of its tasks exits.
 
     ``kopf.operator`` is not used because it would then wait for the remaining tasks, which may never finish.
@@ -90,18 +92,18 @@ async def _kopf(on_event: OnEvent, namespace: str | None) -> None:
         task.result()
 
 
-async def _in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def _run_in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run a coroutine in a new thread with its own event loop, and cancel all tasks that it leaves behind.
 
     Cancelling the caller cancels the coroutine and waits for the thread to finish.
     """
-    begun: concurrent.futures.Future[Callable[[], object]] = concurrent.futures.Future()
+    canceller: concurrent.futures.Future[Callable[[], object]] = concurrent.futures.Future()
 
     async def run() -> None:
         task, loop = asyncio.ensure_future(work()), asyncio.get_running_loop()
         # kopf has already logged the exceptions of its own tasks.
         loop.set_exception_handler(lambda _, context: log.debug("watches: %s", context.get("message")))
-        begun.set_result(lambda: loop.call_soon_threadsafe(task.cancel))
+        canceller.set_result(lambda: loop.call_soon_threadsafe(task.cancel))
         await asyncio.wait([task])
         while others := asyncio.all_tasks() - {asyncio.current_task()}:
             for other in others:
@@ -113,13 +115,13 @@ async def _in_thread(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
     # The default executor has only a few threads, and there is one kopf for each watched namespace.
     executor = concurrent.futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="watches")
-    ended = asyncio.get_running_loop().run_in_executor(executor, asyncio.run, run())
+    finished = asyncio.get_running_loop().run_in_executor(executor, asyncio.run, run())
     executor.shutdown(wait=False)
     try:
-        await asyncio.shield(ended)
+        await asyncio.shield(finished)
     except asyncio.CancelledError:
-        (await asyncio.wrap_future(begun))()
-        await asyncio.wait([ended])
+        (await asyncio.wrap_future(canceller))()
+        await asyncio.wait([finished])
         raise
 
 
@@ -138,7 +140,7 @@ def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
         group, _, version = KINDS[kind].api_version.rpartition("/")
 
         @kopf.on.event(group, version, KINDS[kind].plural, registry=registry, id=f"event-{kind}", **filters)
-        async def hand_on(event: Any, **_: Any) -> None:
+        async def forward_event(event: Any, **_: Any) -> None:
             on_event(kind, str(event.get("type") or ""), {"kind": kind, **event["object"]})
 
     for kind in OWN_KINDS:
@@ -149,9 +151,9 @@ def watch_registry(on_event: OnEvent) -> kopf.OperatorRegistry:
     @kopf.on.login(registry=registry)
     def login(**arguments: Any) -> kopf.ConnectionInfo | None:
         if in_cluster():
-            found = kopf.login_with_service_account(**arguments)
+            connection = kopf.login_with_service_account(**arguments)
             # Connect by IP address, like the operator's API client, so that the watches do not depend on DNS.
-            return found and dataclasses.replace(found, server=server_address())
+            return connection and dataclasses.replace(connection, server=server_address())
         return kopf.login_with_kubeconfig(**arguments)
 
     return registry
