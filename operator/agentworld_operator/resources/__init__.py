@@ -1,1 +1,1 @@
-"""Kubernetes objects of a world: names, labels, conditions and statuses."""
+"""Helpers for a World's Kubernetes objects: names, labels, ownership, conditions and statuses."""

@@ -1,4 +1,4 @@
-"""Names of Kubernetes objects, and typed access to their fields."""
+"""Names, labels and ownership of a World's Kubernetes objects, and typed access to their fields."""
 
 from __future__ import annotations
 
@@ -13,76 +13,97 @@ from agentworld_core.manifests.fields import parse_quantity
 from agentworld_core.manifests.resources import API_VERSION, Metadata
 from agentworld_core.planning.topology import VALIDATOR_LABEL, WORLD_LABEL
 
+# A Kubernetes object as parsed JSON.
 Object = dict[str, Any]
 
+# The field manager of all writes, and the value of the managed-by label.
 MANAGER = "agentworld-operator"
 APP = "agent-world-node"
 COMPONENT_LABEL = "app.kubernetes.io/component"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
+# Annotation with a hash of the object as it was last applied, so that an unchanged object is not applied again.
 APPLIED_HASH = "agentworld.dev/applied"
+# Annotation with the UID of the World that the object was created for. Retained objects have no owner reference.
 WORLD_UID = "agentworld.dev/world-uid"
+# Annotation on pods and Deployments with a hash of their template. A different hash means that they are outdated.
 TEMPLATE_HASH = "agentworld.dev/template-hash"
 REACHED_HEIGHT = "agentworld.dev/reached"
-"""On the genesis: a height that the world is known to have had. It is written once and lives as long as the genesis."""
+"""Annotation on the genesis ConfigMap with a block height that the world is known to have reached.
+
+It is written once and lasts as long as the genesis.
+"""
 RESTORED_FROM = "agentworld.dev/restored"
-"""On the genesis: the bucket from which the world came back, where that is not its own, and the last block there."""
+"""Annotation on the genesis ConfigMap of a world that was restored from a bucket other than its own.
+
+It holds the location of that bucket and the height of the last restored block.
+"""
 TEMPLATE_KEYS = "agentworld.dev/given"
-"""On volumes, with ``-labels`` and ``-annotations``: the names of those that came from the template."""
+"""Prefix of two annotations on volume claims, which end in ``-labels`` and ``-annotations``.
+
+They list the keys that were copied from the storage template, so that a key can be removed when the template drops it.
+"""
+# Annotation on a volume claim with the storage class that the user chose, as opposed to the cluster's default.
 CHOSEN_CLASS = "agentworld.dev/storage-class"
+# Annotation on pods that changes with their mounted files. Changing it makes the kubelet refresh the files at once.
 MOUNTS_REVISION = "agentworld.dev/mounts-revision"
+# Annotation on a validator's pod with the validator's member ID.
 NODE_ID = "agentworld.dev/node-id"
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
-"""On claims, by the scheduler: the Kubernetes node for which the volume was made."""
+"""Annotation that the scheduler sets on a volume claim, with the Kubernetes node that the volume is provisioned for."""
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")
 
 
 def name_of(obj: Mapping[str, Any]) -> str:
-    """Returns the object's name."""
+    """Return the ``metadata.name`` of a Kubernetes object."""
     return str(obj["metadata"]["name"])
 
 
 def uid_of(obj: Mapping[str, Any]) -> str:
-    """Returns the object's uid, empty before it was stored."""
+    """Return the object's UID, or an empty string if the object has not been created yet."""
     return str(obj["metadata"].get("uid", ""))
 
 
 def is_name(text: str) -> bool:
-    """True for what Kubernetes takes as the name or uid of an object; nothing else may stand in a command."""
+    """Return whether the text is a valid Kubernetes object name or UID.
+
+    Only such text is safe to include in a shell command that is suggested to the user.
+    """
     return len(text) <= 253 and _NAME.fullmatch(text) is not None
 
 
 def annotation(obj: Mapping[str, Any], key: str) -> str:
-    """Returns an annotation, empty when absent."""
+    """Return the value of an object's annotation, or an empty string if it is not set."""
     return str((obj["metadata"].get("annotations") or {}).get(key, ""))
 
 
 def label(obj: Mapping[str, Any], key: str) -> str:
-    """Returns a label, empty when absent."""
+    """Return the value of an object's label, or an empty string if it is not set."""
     return str((obj["metadata"].get("labels") or {}).get(key, ""))
 
 
 def annotated_world_uid(obj: Mapping[str, Any]) -> str:
-    """Returns the uid of the World that an object was made for, by its annotation; empty when that is no uid.
+    """Return the UID of the World that an object was created for, according to the object's annotation.
 
-    People are told to take up such a World, and whoever may write an object can write anything into its annotations.
+    Return an empty string if the annotation is missing or malformed. The UID appears in a command that the user is told
+    to run to adopt the objects, and anyone who can write the object can put arbitrary text into its annotations.
     """
     uid = annotation(obj, WORLD_UID)
     return uid if is_name(uid) else ""
 
 
 def is_deleting(obj: Mapping[str, Any]) -> bool:
-    """True when the object is on its way out."""
+    """Return whether the object is being deleted, that is, whether it has a deletion timestamp."""
     return bool(obj["metadata"].get("deletionTimestamp"))
 
 
 def by_name(objects: Iterable[Object]) -> dict[str, Object]:
-    """Returns the objects by name, in order of name."""
+    """Return a dict of the objects keyed by name, sorted by name."""
     return {name_of(obj): obj for obj in sorted(objects, key=name_of)}
 
 
 def owner_of(obj: Mapping[str, Any]) -> str:
-    """Returns the uid of the controlling owner, empty when there is none."""
+    """Return the UID of the object's controlling owner, or an empty string if it has none."""
     for reference in obj["metadata"].get("ownerReferences") or []:
         if reference.get("controller"):
             return str(reference.get("uid", ""))
@@ -90,17 +111,17 @@ def owner_of(obj: Mapping[str, Any]) -> str:
 
 
 def belongs_to(obj: Mapping[str, Any], world_uid: str) -> bool:
-    """True when the object was made for that very World, not for a former one of the same name."""
+    """Return whether the object belongs to the World with this UID, and not to a deleted World of the same name."""
     return owner_of(obj) == world_uid or annotation(obj, WORLD_UID) == world_uid
 
 
 def metadata_of(obj: Mapping[str, Any]) -> Metadata:
-    """Returns who an object is."""
+    """Return the name, namespace and UID of a Kubernetes object."""
     return Metadata(name=name_of(obj), namespace=str(obj["metadata"]["namespace"]), uid=uid_of(obj))
 
 
 def labels(world: str, component: str, validator: str = "") -> dict[str, str]:
-    """Returns the labels of an object made for a world."""
+    """Return the standard labels for an object of a World, including the validator label if a name is given."""
     result = {
         "app.kubernetes.io/name": APP,
         INSTANCE_LABEL: world,
@@ -115,7 +136,7 @@ def labels(world: str, component: str, validator: str = "") -> dict[str, str]:
 
 
 def selector(world: str, component: str = "") -> dict[str, str]:
-    """Returns the labels that select a world's pods, of one component or all."""
+    """Return the label selector for a World's pods, limited to one component (such as ``validator``) if given."""
     result = {"app.kubernetes.io/name": APP, WORLD_LABEL: world}
     if component:
         result[COMPONENT_LABEL] = component
@@ -123,7 +144,7 @@ def selector(world: str, component: str = "") -> dict[str, str]:
 
 
 def metadata(world: Metadata, name: str, *, component: str, validator: str = "") -> dict[str, Any]:
-    """Returns the metadata of an object made for a world; ``with_owner`` adds whom it goes with."""
+    """Build the ``metadata`` for an object of a World, without the owner reference, which ``with_owner`` adds."""
     return {
         "name": name,
         "namespace": world.namespace,
@@ -133,7 +154,7 @@ def metadata(world: Metadata, name: str, *, component: str, validator: str = "")
 
 
 def owner_reference(world: Metadata) -> dict[str, Any]:
-    """Returns the reference that makes an object the World's."""
+    """Build the owner reference that makes a World the controlling owner of an object."""
     return {
         "apiVersion": API_VERSION,
         "kind": "World",
@@ -145,7 +166,10 @@ def owner_reference(world: Metadata) -> dict[str, Any]:
 
 
 def is_irreplaceable(obj: Mapping[str, Any]) -> bool:
-    """True for what cannot be made again: keys, identities, volumes, the genesis, and what governance has signed."""
+    """Return whether an object holds data that the operator cannot recreate.
+
+    That is true of keys, network identities, volumes, the genesis, and the documents that governance has signed.
+    """
     world = label(obj, WORLD_LABEL)
     if obj["kind"] == "ConfigMap":
         return name_of(obj) in (genesis_config(world), membership_config(world))
@@ -153,9 +177,11 @@ def is_irreplaceable(obj: Mapping[str, Any]) -> bool:
 
 
 def with_owner(desired: Object, world: Metadata, *, retain: bool) -> Object:
-    """Returns the object as the World's own, which goes when the World goes; what is irreplaceable stays by ``retain``.
+    """Return a copy of the object with the World as its owner, so that it is deleted together with the World.
 
-    Tools that track by the instance label, as Argo CD may, delete what carries theirs and has no owner.
+    If ``retain`` is set, an irreplaceable object gets no owner and outlives the World. Irreplaceable objects also lose
+    the instance label, because tools that track objects by that label, as Argo CD may, delete the ones without an
+    owner.
     """
     meta = dict(desired["metadata"])
     if is_irreplaceable(desired):
@@ -166,7 +192,10 @@ def with_owner(desired: Object, world: Metadata, *, retain: bool) -> Object:
 
 
 def owner_patch(live: Object, world: Metadata, *, retain: bool) -> dict[str, Any]:
-    """Returns the changes of metadata that give a live object the owner that ``with_owner`` would; empty for none."""
+    """Return the metadata patch that gives an existing object the owner and labels that ``with_owner`` would set.
+
+    The patch is empty if nothing has to change. References to owners other than a World are preserved.
+    """
     before = live["metadata"].get("ownerReferences") or []
     wanted = [reference for reference in before if reference.get("kind") != "World"]
     if not (retain and is_irreplaceable(live)):
@@ -180,30 +209,33 @@ def owner_patch(live: Object, world: Metadata, *, retain: bool) -> dict[str, Any
 
 
 def digest_of(value: Any) -> str:
-    """Returns a short hash of plain data, the same for equal data."""
+    """Return a 16-character hash of JSON-serializable data, which does not depend on the order of dict keys."""
     return content_id(json.dumps(value, sort_keys=True, separators=(",", ":")).encode())[:16]
 
 
 def bytes_of(quantity: str) -> int:
-    """Returns the bytes of a storage quantity such as ``10Gi``, rounded down; 0 when it is none.
+    """Convert a storage quantity such as ``10Gi`` to bytes, rounded down. Return 0 if it is not a valid quantity.
 
-    The API server writes ``1.3Gi`` as thousandths of a byte: ``1395864371200m``.
+    Rounding is needed because the API server stores ``1.3Gi`` in thousandths of a byte, as ``1395864371200m``.
     """
     return int(parse_quantity(quantity) or 0)
 
 
 def requested_storage(claim: Mapping[str, Any]) -> str:
-    """Returns how much storage a claim asks for, empty when it does not say."""
+    """Return the storage quantity that a PersistentVolumeClaim requests, or an empty string if it has none."""
     return str(((claim["spec"].get("resources") or {}).get("requests") or {}).get("storage", ""))
 
 
 def to_base64(data: bytes) -> str:
-    """Returns bytes as Secrets and ConfigMaps hold them."""
+    """Encode bytes as base64 text, for a Secret's ``data`` or a ConfigMap's ``binaryData``."""
     return base64.b64encode(data).decode()
 
 
 def data_of(obj: Mapping[str, Any], field: str = "data") -> dict[str, bytes]:
-    """Returns the decoded ``data`` of a Secret, or ``binaryData`` of a ConfigMap; what is no base64 is left out."""
+    """Return the base64-decoded entries of a Secret's ``data``, or of another ``field`` such as ``binaryData``.
+
+    Entries that are not valid base64 are skipped.
+    """
     result = {}
     for key, value in (obj.get(field) or {}).items():
         try:
@@ -214,89 +246,98 @@ def data_of(obj: Mapping[str, Any], field: str = "data") -> dict[str, bytes]:
 
 
 def files_of(config_map: Mapping[str, Any]) -> dict[str, bytes]:
-    """Returns all values of a ConfigMap as bytes: the text of ``data`` and what ``binaryData`` encodes."""
+    """Return all entries of a ConfigMap as bytes by key, from both ``data`` and ``binaryData``."""
     texts = {key: str(value).encode() for key, value in (config_map.get("data") or {}).items()}
     return {**texts, **data_of(config_map, "binaryData")}
 
 
-# Names of all objects that the operator makes for a world.
+# Names of the objects that the operator creates for a World.
 
 
 def peers_service(world: str) -> str:
-    """Returns the name of the headless Service in which nodes find each other."""
+    """Return the name of the headless Service through which a World's nodes find each other."""
     return f"{world}-peers"
 
 
 def follower_name(world: str, kind: str) -> str:
-    """Returns the name of the Deployment, the Service and the node configuration of the gateways or observers."""
+    """Return the name of the Deployment, Service and node configuration of a World's gateways or observers.
+
+    ``kind`` is ``gateway`` or ``observer``. Both are followers: nodes that execute blocks but do not vote.
+    """
     return f"{world}-{kind}"
 
 
 def genesis_config(world: str) -> str:
-    """Returns the name of the ConfigMap with the genesis document."""
+    """Return the name of the ConfigMap that holds a World's genesis document."""
     return f"{world}-genesis"
 
 
 def genesis_pod(world: str) -> str:
-    """Returns the name of the pod that fetches the genesis of a shared world; no validator has a dot in its name."""
+    """Return the name of the pod that fetches the genesis of a shared world from the other parties.
+
+    The dot prevents a collision with a validator's pod, because validator names cannot contain dots.
+    """
     return f"{world}.genesis"
 
 
 def validator_service(validator: str) -> str:
-    """Returns the name of the Service by which other parties reach a validator."""
+    """Return the name of the Service through which the other parties of a shared world reach a validator."""
     return f"{validator}-p2p"
 
 
 def node_config(world: str) -> str:
-    """Returns the name of the ConfigMap with the nodes' configuration and their peers."""
+    """Return the name of the ConfigMap that holds the configuration and peer list of a World's nodes."""
     return f"{world}-config"
 
 
 def membership_config(world: str) -> str:
-    """Returns the name of the ConfigMap with the statements that governance has signed."""
+    """Return the name of the ConfigMap that holds the membership documents that governance has signed."""
     return f"{world}-membership"
 
 
 def unsigned_config(world: str) -> str:
-    """Returns the name of the ConfigMap with the documents that wait for signatures."""
+    """Return the name of the ConfigMap that holds the membership documents that still need signatures."""
     return f"{world}-unsigned"
 
 
 def rekey_config(world: str) -> str:
-    """Returns the name of the ConfigMap with the directory that brings in new validators."""
+    """Return the name of the ConfigMap with the membership directory that replaces lost validator keys in a restore."""
     return f"{world}-renewal"
 
 
 def sequencer_lease(world: str) -> str:
-    """Returns the name of the writer's Lease."""
+    """Return the name of the Lease that elects a World's sequencer, the validator that orders actions."""
     return f"{world}-sequencer"
 
 
 def reconcile_lease(world: str) -> str:
-    """Returns the name of the Lease of the node that compares the revocations of all."""
+    """Return the name of the Lease that elects the validator that compares the revoked keys of all members."""
     return f"{world}-reconcile"
 
 
 def sinks_secret(world: str) -> str:
-    """Returns the name of the Secret with what the sinks of alerts need."""
+    """Return the name of the Secret that holds the credentials of a World's alert sinks."""
     return f"{world}-sinks"
 
 
 def redelivery_lease(world: str, *validator: str) -> str:
-    """Returns the name of the Lease of whoever replays the dead letters of a validator, or how all of them begin."""
+    """Return the name of the Lease that guards the redelivery of a validator's undelivered alerts (dead letters).
+
+    Without ``validator``, return the prefix that the names of all these Leases share.
+    """
     return "-".join([f"{world}-replay", *validator])
 
 
 def key_secret(key: str, generation: int) -> str:
-    """Returns the name of the Secret with one generation of a MembershipKey."""
+    """Return the name of the Secret that holds one generation of a MembershipKey."""
     return f"{key}-g{generation}"
 
 
 def key_dir_secret(validator: str) -> str:
-    """Returns the name of the Secret that a validator's pod mounts as its key folder."""
+    """Return the name of the Secret that a validator's pod mounts as its key directory."""
     return f"{validator}-keys"
 
 
 def identity_secret(validator: str) -> str:
-    """Returns the name of the Secret with a validator's network identity."""
+    """Return the name of the Secret that holds a validator's network identity key."""
     return f"{validator}-identity"

@@ -1,4 +1,4 @@
-"""Statuses of resources: their conditions as stored, and patches."""
+"""Helpers to read, build and patch the status of the custom resources."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ from agentworld_core.manifests.fields import fitted
 
 
 def milliseconds_of(text: object) -> int:
-    """Returns the milliseconds of a time as Kubernetes writes it, 0 when it is none."""
+    """Convert a Kubernetes timestamp to Unix milliseconds. Return 0 if the value is not a valid timestamp."""
     return (parse_time(text) or 0) if isinstance(text, str) else 0
 
 
 def conditions_of(obj: Mapping[str, Any]) -> dict[str, Mapping[str, Any]]:
-    """Returns the stored conditions of an object by type."""
+    """Return the conditions in an object's status, keyed by condition type."""
     stored = (obj.get("status") or {}).get("conditions") or []
     return {str(item.get("type")): item for item in stored if isinstance(item, Mapping)}
 
 
 def base_status(obj: Mapping[str, Any], wanted: Iterable[Condition], *, now_ms: int) -> dict[str, Any]:
-    """Returns what every status begins with: the generation that it speaks of, and the conditions."""
+    """Build the status fields that all resource kinds share: ``observedGeneration`` and ``conditions``.
+
+    A condition keeps the transition time that is stored in ``obj`` unless its status has changed.
+    """
     generation = int(obj["metadata"].get("generation") or 0)
     rows = [
         {**row, "observedGeneration": generation}
@@ -32,7 +35,7 @@ def base_status(obj: Mapping[str, Any], wanted: Iterable[Condition], *, now_ms: 
 
 
 def merge_patch(stored: Mapping[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the JSON merge patch that turns the stored status into the wanted one; empty when they are equal."""
+    """Return the JSON merge patch that turns the ``stored`` status into ``wanted``. It is empty if they are equal."""
     patch: dict[str, Any] = {key: None for key in stored if key not in wanted}
     for key, value in wanted.items():
         before = stored.get(key)
@@ -46,14 +49,15 @@ def merge_patch(stored: Mapping[str, Any], wanted: Mapping[str, Any]) -> dict[st
 
 
 def without_empty(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the mapping without fields that say nothing; zero and false say something."""
+    """Return a copy of the mapping without values that are None or an empty string, list or dict. Keep 0 and False."""
     return {key: value for key, value in values.items() if value is not None and value not in ("", [], {})}
 
 
 def fit_to_schema(kind: type[Any], values: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a status without fields that say nothing, and each list cut to what its definition takes.
+    """Return the status values without empty or unknown fields, and with each list cut to its schema's ``maxItems``.
 
-    For one row too many the API server would refuse the whole status.
+    ``kind`` is the class that declares the status schema. A single item too many would make the API server reject the
+    whole status.
     """
     status: dict[str, Any] = fitted(kind, without_empty(values))
     return status
