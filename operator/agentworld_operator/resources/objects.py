@@ -196,13 +196,13 @@ def owner_patch(live: Object, world: Metadata, *, retain: bool) -> dict[str, Any
 
     The patch is empty if nothing has to change. References to owners other than a World are preserved.
     """
-    before = live["metadata"].get("ownerReferences") or []
-    wanted = [reference for reference in before if reference.get("kind") != "World"]
+    current = live["metadata"].get("ownerReferences") or []
+    desired = [reference for reference in current if reference.get("kind") != "World"]
     if not (retain and is_irreplaceable(live)):
-        wanted.append(owner_reference(world))
+        desired.append(owner_reference(world))
     patch: dict[str, Any] = {}
-    if [reference.get("uid") for reference in before] != [reference.get("uid") for reference in wanted]:
-        patch["ownerReferences"] = wanted or None
+    if [reference.get("uid") for reference in current] != [reference.get("uid") for reference in desired]:
+        patch["ownerReferences"] = desired or None
     if is_irreplaceable(live) and label(live, INSTANCE_LABEL) == world.name:
         patch["labels"] = {INSTANCE_LABEL: None}
     return patch
