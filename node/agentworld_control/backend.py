@@ -1,4 +1,8 @@
-"""What the home of a world keeps: a folder on one machine, or a namespace on Kubernetes."""
+"""The interface through which the control plane stores a world's keys and documents, and reaches its nodes.
+
+The supervisor implements it with a directory on the local machine, and the operator with objects in a Kubernetes
+namespace.
+"""
 
 from __future__ import annotations
 
@@ -18,73 +22,90 @@ from agentworld_core.signing import Ed25519Signer
 
 @dataclass(frozen=True, kw_only=True)
 class SignedDocuments:
-    """Documents that governance has signed: revocations by key id, and the directory that is on its way."""
+    """The stored documents that governance has signed.
+
+    ``revocations`` are keyed by the ID of the revoked key. ``directory`` is the next membership directory, which is not
+    active yet, or None if no change is pending.
+    """
 
     revocations: Mapping[str, Revocation] = field(default_factory=dict)
     directory: Directory | None = None
 
 
 class HasSigners(Protocol):
-    """Private keys of one world, by name of the MembershipKey."""
+    """Read access to the private keys of one world."""
 
     def signers(self, key: str) -> Mapping[int, Ed25519Signer]:
-        """Returns the private keys that exist, by generation."""
+        """Return the available private keys of the MembershipKey named ``key``, by generation number."""
         ...
 
 
 class Backend(HasSigners, Protocol):
-    """Private keys, signed documents and nodes of one world; keys go by name of the MembershipKey."""
+    """Storage for one world's private keys and governance documents, and access to its nodes.
+
+    Keys are addressed by the name of their MembershipKey resource. Each rotation of a key adds a new generation.
+    """
 
     def ring(self, key: str) -> KeyRing:
-        """Returns the generations of a key."""
+        """Return the key ring of a MembershipKey: its public keys by generation, and the state of its rotation."""
         ...
 
     async def recover(self, key: MembershipKey, trusted: Sequence[KeyEntry]) -> None:
-        """Takes up a copy of one of these keys, which nodes trust and ``signers`` lacks, the newest first.
+        """Recover a lost private key of a MembershipKey from a copy, so that ``signers`` returns it again.
 
-        Where there is none InvalidField says what to restore.
+        ``trusted`` lists the generations that the nodes trust, newest first; any one of them is enough. If there is no
+        copy, raise InvalidField with instructions on what to restore.
         """
         ...
 
     async def make_key(self, key: MembershipKey, generation: int) -> None:
-        """Makes and stores the private key of a generation; one that exists stays. InvalidField when it cannot be."""
+        """Create and store one generation of a key, unless it already exists.
+
+        Raise InvalidField if that is impossible.
+        """
         ...
 
     async def save_rotation(self, key: str, progress: RotationProgress, active_key_id: str) -> None:
-        """Stores how far a rotation is, and which generation signs."""
+        """Store the progress of a MembershipKey's rotation, and the ID of the key that it currently signs with."""
         ...
 
     async def write_key_folder(self, node: NodePlan, signers: Mapping[int, Ed25519Signer], active_key_id: str) -> None:
-        """Makes a validator's key folder hold these private keys, and name the one to sign with."""
+        """Write these private keys to a validator's key directory, and mark the one that the validator signs with."""
         ...
 
     async def destroy_keys(self, key: str, key_ids: Collection[str]) -> None:
-        """Destroys private keys; their public halves stay known."""
+        """Delete the given private keys of a MembershipKey. Their public keys stay in the key ring."""
         ...
 
     def signed(self) -> SignedDocuments:
-        """Returns the documents as stored last."""
+        """Return the revocations and the pending membership directory that were last stored."""
         ...
 
     async def store(self, signed: SignedDocuments) -> None:
-        """Stores the documents, where they differ."""
+        """Persist the revocations and the pending membership directory, if they differ from the stored ones."""
         ...
 
     def unsigned(self) -> Mapping[str, bytes]:
-        """Returns the files where documents wait for signatures, by name; anybody may have written them."""
+        """Return the contents of the stored drafts (documents that still need signatures), by file name.
+
+        The contents are untrusted, because anyone may have written them.
+        """
         ...
 
     async def save_unsigned(self, files: Mapping[str, bytes]) -> None:
-        """Leaves these files alone there; one that was written since ``unsigned`` stays for the next pass."""
+        """Replace the stored drafts with exactly these files.
+
+        A file that someone else has written since the last call of ``unsigned`` is preserved for the next reconcile.
+        """
         ...
 
     def client(self, node: str) -> GatewayClient:
-        """Returns the connection to a node that has reported."""
+        """Return an API client for the named node, which must have reported its status."""
         ...
 
 
 def key_reuse_error(key: str, key_id: str, generation: int) -> InvalidField:
-    """Returns the error that a generation cannot be made of the public key that another one has."""
+    """Build the error for a new key generation whose public key is already used by an earlier generation."""
     return InvalidField(
         f"generation {generation} of {key} needs another key than {key_id}, which an earlier one has",
         field="spec.publicKey",

@@ -1,4 +1,4 @@
-"""Conditions of a world and of its resources: their stable words, and how they are written."""
+"""Status conditions of World, Validator and MembershipKey resources: types, reasons and constructors."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ TRUE, FALSE, UNKNOWN = "True", "False", "Unknown"
 MAX_MESSAGE_LENGTH = 2048
 
 StoredConditions = Mapping[str, Mapping[str, Any]]
-"""Conditions as they were written last, by type."""
+"""The conditions that were last written to a status, keyed by condition type."""
 
 
-# Stable words of conditions and events. Programs match on them, and docs/monitoring.md has a row for each.
+# The following names are a stable interface. Programs match on them, and docs/monitoring.md has a row for each.
 
 # Condition types of a World.
 READY = "Ready"
@@ -102,7 +102,7 @@ WORLD_COPIED = "WorldCopied"
 SUPERVISOR_FAILED = "SupervisorFailed"
 RECONCILE_FAILED = "ReconcileFailed"
 
-# Reasons of events alone.
+# Reasons that were introduced for events. A few are also reasons of conditions.
 WORLD_INITIALIZED = "WorldInitialized"
 FORMER_WORLD_ADOPTED = "FormerWorldAdopted"
 WRITER_CHANGED = "WriterChanged"
@@ -126,7 +126,9 @@ OTHER_OPERATOR = "OtherOperator"
 
 @dataclass(frozen=True, kw_only=True)
 class Condition:
-    """One statement about a resource, with a stable reason and a message that says what to do."""
+    """A Kubernetes-style status condition, with a machine-readable reason and a message that tells the user what to
+    do.
+    """
 
     type: str
     status: str
@@ -135,22 +137,25 @@ class Condition:
 
 
 def true(kind: str, reason: str = AS_EXPECTED, message: str = "") -> Condition:
-    """Returns a condition that is True."""
+    """Create a condition of type ``kind`` with the status True."""
     return Condition(type=kind, status=TRUE, reason=reason, message=message)
 
 
 def false(kind: str, reason: str = AS_EXPECTED, message: str = "") -> Condition:
-    """Returns a condition that is False."""
+    """Create a condition of type ``kind`` with the status False."""
     return Condition(type=kind, status=FALSE, reason=reason, message=message)
 
 
 def unknown(kind: str, reason: str, message: str) -> Condition:
-    """Returns a condition that is not known now."""
+    """Create a condition of type ``kind`` with the status Unknown."""
     return Condition(type=kind, status=UNKNOWN, reason=reason, message=message)
 
 
 def serialize_conditions(found: Iterable[Condition], before: StoredConditions, *, now_ms: int) -> list[dict[str, Any]]:
-    """Returns conditions as they are written; the transition time of one moves only when its status does."""
+    """Convert conditions to the dicts that are stored in a status, and truncate long messages.
+
+    A condition keeps its ``lastTransitionTime`` from ``before`` unless its status has changed.
+    """
     rows = []
     for item in found:
         known = before.get(item.type, {})

@@ -1,8 +1,11 @@
-"""Deadlines for the waits of a World that should end automatically.
+"""Progress deadlines for the states in which a World waits for something that should happen automatically.
+
+A wait is a finding such as "validators are starting" or "a key is being rotated". If it makes no progress before its
+deadline, the World becomes Degraded with the reason ProgressDeadlineExceeded.
 
 Most waits are identified by the message of their condition. When the message changes, the World has made progress and
-the deadline starts again. The deadline of a rollout starts again with each replaced pod. A wait for a person, such as
-for signatures, has no deadline: its condition already says whose turn it is.
+the deadline restarts. The deadline of a rollout restarts with each replaced pod. A wait for a user, such as for
+signatures, has no deadline, because its condition already says who has to act.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from agentworld_core.membership.parties import parties
 from agentworld_core.membership.rotation import Wait, is_at_rest
 from agentworld_core.planning.rollout import PARTY_TURN_MS
 
+# The maximum number of waits whose deadlines are stored in the status.
 MAX_WAITS = 16
 
 # The reasons that mean a wait, by type and status of the condition. Moving is a wait whenever it is False.
@@ -52,14 +56,18 @@ _WAIT_REASONS = {
 
 @dataclass(frozen=True, kw_only=True)
 class Deadlines:
-    """``waits`` are the rows to store for the next pass. ``overdue`` holds a finding for Degraded, or is empty."""
+    """The result of checking a World's progress deadlines.
+
+    ``waits`` are the rows to store in the status for the next reconcile. ``overdue`` holds one Degraded finding if any
+    deadline has passed, and is empty otherwise.
+    """
 
     waits: tuple[dict[str, str], ...]
     overdue: tuple[Condition, ...]
 
 
 def keep_deadline(stored: object, *, now_ms: int, timeout_ms: int = STALLED_MS) -> int:
-    """Return the deadline of a wait in milliseconds: the stored timestamp, or a new deadline if none is stored."""
+    """Return a wait's deadline in Unix milliseconds: the ``stored`` timestamp, or ``timeout_ms`` from now if unset."""
     latest_ms = now_ms + timeout_ms
     # If the clock was set back, the stored deadline is too far away.
     return min(parse_time(str(stored)) or latest_ms, latest_ms)
@@ -72,8 +80,9 @@ def check_deadlines(
     *,
     other_waits: Sequence[Condition] = (),
 ) -> Deadlines:
-    """Give each wait among the findings a deadline, or keep its stored one, and report the waits that are past it.
+    """Assign a deadline to each finding that describes a wait, and report the waits whose deadline has passed.
 
+    ``stored`` are the rows from the previous reconcile; a wait that has made no progress keeps its deadline from there.
     ``other_waits`` always get a deadline. They are waits that no condition shows until they are overdue.
     """
     stored_deadlines = {row.get("id"): row.get("deadline") for row in stored}
@@ -94,15 +103,15 @@ def check_deadlines(
 
 
 def _select_waits(now: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
-    """Return the findings that need a deadline."""
+    """Return the findings that describe a wait that should end automatically, and therefore need a deadline."""
     spec = now.topology.world.spec
     faults = {finding.reason for finding in findings if finding.type == reasons.DEGRADED}
     quorum_reasons = {finding.reason for finding in findings if finding.type == reasons.QUORUM_AVAILABLE}
     if spec.hibernated or quorum_reasons & {reasons.QUORUM_LOST, reasons.BLOCKS_LOST}:
-        return []  # everything waits, and the cause is reported already
+        return []  # nothing can make progress, and the cause is already reported
     waits = [finding for finding in findings if finding.reason in _WAIT_REASONS.get((finding.type, finding.status), ())]
     if not now.genesis_hash:
-        # A party waits for people until they have told it which genesis to fetch, and from which peers.
+        # A joining party waits for its user until the spec names the genesis to fetch and the peers to ask.
         needs_invitation = spec.join is not None and not (spec.join.genesis_hash and spec.join.peers)
         if spec.paused or needs_invitation:
             return []
@@ -112,20 +121,20 @@ def _select_waits(now: ObservedWorld, findings: Sequence[Condition]) -> list[Con
         return stalls
     is_admitted = all(finding.reason != reasons.NOT_ADMITTED for finding in findings)
     if now.unsigned or not is_admitted:
-        # Changes of members and keys wait behind a document that people have yet to sign, which may take days.
+        # Changes of members and keys are blocked by a document that users have yet to sign, which may take days.
         unrelated = [reasons.ROLLING, reasons.WRITER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED]
         if now.topology.party and is_admitted:
             # The other parties co-sign these automatically, so another party's draft must not suspend their deadline.
             unrelated += [reasons.ROTATION, reasons.REPLACED_FIRST, reasons.REVOCATION_STALLED]
         waits = [wait for wait in waits if wait.type == reasons.READY or wait.reason in unrelated]
     if reasons.NODES_NOT_READY in faults:
-        # These waits only repeat that a validator is away.
+        # These waits only repeat that a validator is unavailable.
         waits = [wait for wait in waits if wait.reason not in (reasons.STARTING, reasons.NODES_PENDING)]
     return [*stalls, *waits]
 
 
 def _identify(now: ObservedWorld, wait: Condition) -> str:
-    """Return an id that stays the same for as long as a wait makes no progress."""
+    """Return an ID for a wait that stays the same for as long as the wait makes no progress."""
     if wait.type == reasons.MOVING:
         state = ""  # reason and message change from one failed round to the next
     elif wait.reason == reasons.ROLLING:
@@ -141,24 +150,26 @@ def _identify(now: ObservedWorld, wait: Condition) -> str:
 
 
 def _timeout_ms(now: ObservedWorld, wait: Condition) -> int:
+    """Return how many milliseconds a wait may last without progress."""
     if wait.reason == reasons.ROLLING and now.directory is not None:
         return STALLED_MS + PARTY_TURN_MS * len(parties(now.directory))  # each party first waits for its turn
     return STALLED_MS
 
 
 def _describe_nodes(now: ObservedWorld) -> Iterator[str]:
-    """Yield each node that should run and is not ready, with the reason."""
+    """Yield a description of each node that should be running but is unreachable or not in sync."""
     for name in now.listeners if now.genesis_hash else ():
         status = now.statuses.get(name)
         if status is None:
             yield f"{name}: {now.explain_silence(name)}"
         elif not status.in_sync:
-            # Without the number of blocks, which would change the condition on every pass.
+            # Omit the number of blocks, which would change the condition on every reconcile.
             reason = re.sub(r"^\d+ blocks behind", "still fetching blocks", status.sync_reason)
             yield f"{name}: {reason or 'not in sync'}"
 
 
 def _describe_rotations(now: ObservedWorld) -> Iterator[str]:
+    """Yield a description of each key rotation that is blocked, with the event that it is waiting for."""
     rotations = now.membership.plan.rotations if now.membership.plan else {}
     for name, rotation in rotations.items():
         if isinstance(rotation.step, Wait) and not is_at_rest(rotation.step):

@@ -11,7 +11,10 @@ _REPLACE = "`agentworld down`, then `agentworld join INVITATION --replace-genesi
 
 
 def describe_mismatch(statuses: Collection[NodeStatus], *, is_party: bool) -> str:
-    """Return which validators report another genesis hash and what to do, or an empty string if none does."""
+    """Return a message that names the validators with a different genesis hash and explains how to resolve it.
+
+    Return an empty string if no node reports a mismatch. ``is_party`` is whether these nodes belong to a shared world.
+    """
     members_by_hash: dict[str, set[str]] = {}
     for member in (member for status in statuses for member in status.members if member.other_genesis_hash):
         members_by_hash.setdefault(member.other_genesis_hash, set()).add(member.node_id)
@@ -22,7 +25,7 @@ def describe_mismatch(statuses: Collection[NodeStatus], *, is_party: bool) -> st
     cause = f"validators with different genesis hashes refuse each other: {own} here, but {others}"
     if not is_party:
         return f"{cause}. Check that no second world has the same ID and keys"
-    # A peer's hash is only its own claim. So we never tell a party with blocks to give its genesis up.
+    # A peer's hash is only its own claim, so we never tell a party that has blocks to give up its genesis.
     if any(status.head.height for status in statuses):
         return (
             f"{cause}. This genesis has blocks, so keep it. Send those parties the invitation of `agentworld invite`,"

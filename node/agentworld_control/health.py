@@ -1,6 +1,9 @@
-"""Judge of a world: what is wrong with it or under way, why, and what to do, the same on one machine and on Kubernetes.
+"""Evaluate a world's health as status conditions, in the same way for the operator and the supervisor.
 
-A home of a world describes the ``ObservedWorld`` and adds findings that it alone can make, about processes or pods.
+A finding is a candidate condition: it reports one fault or one change in progress, with its cause and remedy. The
+backend describes the world as an ``ObservedWorld``, and adds the findings that only it can make, about processes or
+pods. ``evaluate_health`` runs the checks in ``health_checks``, which may yield several findings per condition type.
+``merge_findings`` then reduces them to one condition per type.
 """
 
 from __future__ import annotations
@@ -29,13 +32,13 @@ _EXPECTED = {
     reasons.FAULT_TOLERANT: TRUE,
     reasons.FIELDS_EFFECTIVE: TRUE,
 }
-"""The conditions of a World, and their statuses while all is well."""
+"""The condition types of a World, each with the status that it has when the world is healthy."""
 
 
 def is_expected(condition: Mapping[str, Any]) -> bool:
-    """True for a condition of a World, as it is written, that is as it should be."""
+    """Return whether a stored condition of a World is healthy and needs no attention from the user."""
     status = str(condition["status"])
-    # With these reasons Progressing is False, as in a healthy World, although something waits for a person.
+    # With these reasons Progressing is False, as in a healthy World, although the user has to act.
     waits = condition.get("reason") in (reasons.ROLLOUT_PENDING, reasons.PROPOSAL_OPEN, reasons.SIGNATURES_MISSING)
     return _EXPECTED.get(str(condition["type"]), status) == status and not waits
 
@@ -49,11 +52,15 @@ _OBSERVED = (
     reasons.ALERTS_DELIVERED,
     reasons.FAULT_TOLERANT,
 )
-"""The conditions that depend on the answers of the nodes."""
+"""The condition types that depend on the nodes' status reports."""
 
 
 def mark_unobserved(before: StoredConditions, reason: str) -> list[Condition]:
-    """Return the healthy conditions as Unknown, for a pass that cannot poll the nodes. Known faults stay reported."""
+    """Return an Unknown condition for each previously True condition that depends on the nodes' status.
+
+    This is for a reconcile that cannot poll the nodes. Conditions that report a fault are not returned, so the fault
+    stays visible.
+    """
     healthy = [kind for kind in _OBSERVED if before.get(kind, {}).get("status") == TRUE]
     return [unknown(kind, reason, "the nodes are not checked until the cause in Degraded is fixed") for kind in healthy]
 
@@ -65,7 +72,7 @@ _NEED_A_PERSON = (
     reasons.DIRECTORY_REFUSED,
     reasons.SIGNATURES_MISSING,
 )
-"""Reasons of other conditions for which a world is Degraded too, the most pressing first."""
+"""The reasons of other conditions that also make a world Degraded because the user has to act, most urgent first."""
 
 
 _LATER = (
@@ -87,11 +94,14 @@ _LATER = (
     reasons.NOT_BACKED_UP,
     reasons.PROGRESS_DEADLINE_EXCEEDED,
 )
-"""Reasons why a world is Degraded that are less pressing than what else its home finds, the most pressing first."""
+"""The order of reasons within Degraded, most urgent first. Unlisted reasons rank before all of these."""
 
 
 def _pressing(found: Condition) -> int:
-    """Returns the place of a finding for Degraded; what else is wrong may follow from a wrong spec."""
+    """Return the sort key of a Degraded finding, which is lowest for the most urgent one.
+
+    An invalid spec comes first, because it may be the cause of all other faults.
+    """
     if found.reason == reasons.INVALID_SPEC:
         return -1
     if found.reason in _LATER:
@@ -102,9 +112,10 @@ def _pressing(found: Condition) -> int:
 def evaluate_health(
     now: ObservedWorld, before: StoredConditions, *, found: Iterable[Condition] = ()
 ) -> list[Condition]:
-    """Returns all findings about a world; of each type the first counts (``merge_findings``).
+    """Run all health checks on a world and return their findings, which ``merge_findings`` turns into conditions.
 
-    ``before`` are the conditions that were written last, and ``found`` is what only this home can see.
+    ``before`` are the conditions that were last written. ``found`` are additional findings from the backend, for
+    example about pods. The order matters: for most condition types, the first finding wins.
     """
     quorum = list(health_checks.check_quorum(now, before))
     findings = [
@@ -148,9 +159,11 @@ def _escalate_to_degraded(world: ObservedWorld, findings: Sequence[Condition]) -
 
 
 def merge_findings(found: Sequence[Condition]) -> list[Condition]:
-    """Returns all conditions of a World: the first finding of each type; Degraded tells of all, so that none hides.
+    """Reduce findings to exactly one condition per type, using the healthy status for a type without findings.
 
-    What is not as it should be stands first, with Degraded at the top: so people read it in ``kubectl describe``.
+    The first finding of a type wins. Degraded is the exception: it takes the most urgent reason and joins the messages,
+    so that no fault hides another. Unhealthy conditions are sorted first, with Degraded at the top, so that the user
+    sees them first in ``kubectl describe``.
     """
     result = []
     for kind, status in _EXPECTED.items():
@@ -158,10 +171,10 @@ def merge_findings(found: Sequence[Condition]) -> list[Condition]:
         if kind == reasons.DEGRADED:
             items.sort(key=_pressing)
         else:
-            items.sort(key=lambda item: item.reason == reasons.PROPOSAL_OPEN)  # it must not hide a held rollout
+            items.sort(key=lambda item: item.reason == reasons.PROPOSAL_OPEN)  # it must not hide a blocked rollout
         first, *others = items or [Condition(type=kind, status=status, reason=reasons.AS_EXPECTED)]
         if kind == reasons.DEGRADED:
-            # Who cannot vote follows from the others.
+            # Omit NodesNotReady, which is only a consequence of the other faults.
             also = [f"{item.reason}: {item.message}" for item in others if item.reason != reasons.NODES_NOT_READY]
             first = dataclasses.replace(first, message=". Also ".join([first.message, *also]))
         result.append(first)

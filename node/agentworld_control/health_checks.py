@@ -1,4 +1,10 @@
-"""The individual health checks of a world."""
+"""The individual health checks of a world.
+
+Each ``check_`` function yields findings, which are candidate conditions, with the most urgent one first. It normally
+yields nothing if its part of the world is healthy. The ``find_`` functions yield (reason, message) pairs for the
+Degraded condition. ``health.evaluate_health`` combines the results. Where a function takes ``before``, these are the
+conditions that were last written.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +35,7 @@ from agentworld_core.world.modules.capacity import size_warning
 from agentworld_core.world.modules.state_records import APPROVED, PROPOSED
 
 STALLED_MS = 300_000
-"""A wait that makes no progress for this long is reported, such as for a node to confirm a revocation."""
+"""The time without progress after which a wait is reported, such as the wait for a node to confirm a revocation."""
 
 
 _HAD_QUORUM = (
@@ -37,18 +43,21 @@ _HAD_QUORUM = (
     reasons.RESTARTING,
     reasons.QUORUM_LOST,
     reasons.BLOCKS_LOST,
-    # From mark_unobserved.
+    # These are set by health.mark_unobserved, which replaces only conditions that were True.
     reasons.INVALID_SPEC,
     reasons.SUPERVISOR_FAILED,
     reasons.RECONCILE_FAILED,
 )
-"""Reasons of QuorumAvailable once enough validators could vote."""
+"""The reasons of QuorumAvailable that imply that the world has had a quorum at some point."""
 
 _STATE_LIMIT_FIELD = "spec.genesis.maxStateBytes"
 
 
 def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Condition]:
-    """Yields what follows from manifests alone, and people may not have expected."""
+    """Yield the findings that follow from the manifests and the genesis alone, without any node status.
+
+    They report an invalid spec, a paused World, a lack of fault tolerance, and fields that have no effect.
+    """
     world = topology.world
     if topology.problems:
         yield false(reasons.READY, reasons.INVALID_SPEC, f"{_joined(topology.problems)}. What runs is left as it is")
@@ -81,7 +90,11 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
 
 
 def check_genesis(now: ObservedWorld, found: Sequence[Condition]) -> Iterator[Condition]:
-    """Yields the genesis. Before there is one, whatever keeps it from being made keeps all else from going on."""
+    """Yield Initialized as True if the genesis exists, or otherwise the reason why it does not exist yet.
+
+    Nothing else can proceed without a genesis, so that reason is reported in Initialized, Ready and Progressing. It is
+    taken from the first Initialized or Degraded finding in ``findings``, and defaults to Starting.
+    """
     if now.genesis_hash:
         yield true(reasons.INITIALIZED, message=f"genesis {now.genesis_hash}")
         return
@@ -93,7 +106,11 @@ def check_genesis(now: ObservedWorld, found: Sequence[Condition]) -> Iterator[Co
 
 
 def find_faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
-    """Yields reason and message of what is wrong with blocks, keys and members."""
+    """Yield the reason and message of each fault that makes the world Degraded.
+
+    The faults are a genesis mismatch, lost blocks, invalid keys, a postponed beat (timer event), a nearly full state, a
+    refused change of members, and a validator that has signed conflicting votes.
+    """
     if mismatch := describe_mismatch(now.statuses.values(), is_party=bool(now.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
     if lost := _lost_blocks(now):
@@ -114,7 +131,7 @@ def find_faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
             says += f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
         yield reason, says
     members = now.directory.members if now.directory is not None else ()
-    # A key that no directory trusts any more does no harm, while the proof stays for ever.
+    # Evidence is kept forever, so report it only while the directory still trusts the key. After that it is harmless.
     counting = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
     for validator, party, key_id in counting:
         if (validator, key_id) in now.double_votes:
@@ -127,7 +144,10 @@ def find_faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
 
 
 def _goes_on_without(now: ObservedWorld, refusal: RefusedChange) -> bool:
-    """True when those who stay could go on at once without those who leave, and have all blocks."""
+    """Return whether it is safe to force a removal that was refused because too many members would leave at once.
+
+    It is safe if the remaining members form a quorum that can vote now, and one of them stores all blocks.
+    """
     if now.directory is None or refusal.reason != TOO_MANY_LEAVING:
         return False
     staying = tuple(member for member in now.directory.members if member.member_id not in refusal.names)
@@ -136,12 +156,13 @@ def _goes_on_without(now: ObservedWorld, refusal: RefusedChange) -> bool:
 
 
 def find_unavailable_validators(now: ObservedWorld, before: StoredConditions) -> Iterator[tuple[str, str]]:
-    """Yields who cannot vote, once enough validators could.
+    """Yield a NodesNotReady fault that names the local validators that cannot vote, if there are any.
 
-    Who is restarted on purpose is no trouble as such, and does not end one that was there before.
+    Nothing is reported before the world has had its first quorum. A planned restart is not a fault, but it does not
+    clear a fault that is already reported.
     """
     has_run = before.get(reasons.QUORUM_AVAILABLE, {}).get("reason") in _HAD_QUORUM
-    # While no node answers, the directory is not known, and every validator counts as a member.
+    # While no node responds, the directory is unknown, so every validator is assumed to be a member.
     members = [node for node in now.topology.members if now.directory is None or now.is_member(node)]
     available = now.available
     away = [node for node in members if node.node_id not in available and not now.is_suspended(node)]
@@ -153,7 +174,7 @@ def find_unavailable_validators(now: ObservedWorld, before: StoredConditions) ->
 
 
 def check_quorum(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
-    """Yield QuorumAvailable as False if the world cannot commit blocks."""
+    """Yield QuorumAvailable as False if the world cannot commit blocks, with the cause and the missing validators."""
     kind = reasons.QUORUM_AVAILABLE
     if now.topology.world.spec.hibernated:
         yield _hibernated(kind)
@@ -174,7 +195,7 @@ def check_quorum(now: ObservedWorld, before: StoredConditions) -> Iterator[Condi
         answering += [item.node_id for item in others if item.node_id in now.membership.elsewhere]
         unable = [member.member_id for member in now.directory.members if member.member_id not in able]
         away = [name for name in unable if name not in answering]
-        # Who runs may only be waiting for the others, so the message does not name it among them.
+        # A reachable validator may only be waiting for the missing ones, so the message lists it separately.
         parts = {"away": away, "not able to yet": [name for name in unable if name not in away]}
         who = "; ".join(f"{what}: {listing(names)}" for what, names in parts.items() if names)
         says = f"{weight} of {total} votes can be given and {needed} are needed; {who}"
@@ -182,7 +203,11 @@ def check_quorum(now: ObservedWorld, before: StoredConditions) -> Iterator[Condi
 
 
 def check_remote_members(now: ObservedWorld) -> Iterator[Condition]:
-    """Yields what the members that others run mean for the world. Of their nodes nothing else is known here."""
+    """Yield FaultTolerant as False if members that other parties run are unavailable, or pose a risk to the world.
+
+    The risks, such as one party that can stop the world alone, follow from the membership directory. The status of
+    remote nodes is not known here.
+    """
     if now.membership.in_force is None:
         return
     if away := now.others_away:
@@ -193,7 +218,10 @@ def check_remote_members(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def check_fault_tolerance(now: ObservedWorld, quorum: Sequence[Condition]) -> Iterator[Condition]:
-    """Yield that the validators which are away have used up the fault tolerance. A planned restart does not count."""
+    """Yield FaultTolerant as False if there is no quorum, or if validators are down and one more failure would end it.
+
+    ``quorum`` are the findings of ``check_quorum``. A validator in a planned restart counts as available.
+    """
     if now.directory is None or now.topology.world.spec.hibernated:
         return
     if quorum:
@@ -209,7 +237,11 @@ def check_fault_tolerance(now: ObservedWorld, quorum: Sequence[Condition]) -> It
 
 
 def check_clocks(now: ObservedWorld) -> Iterator[Condition]:
-    """Yield the wrong clocks. Those of other parties cost fault tolerance, but are not this World's to fix."""
+    """Yield findings for the nodes whose clocks are skewed.
+
+    A skewed local node makes the World Degraded. A skewed node of another party only sets FaultTolerant to False,
+    because this World's administrator cannot fix it.
+    """
     skews: dict[str, clock_skew.ClockSkew] = {}
     for _, status in sorted(now.statuses.items()):
         for skew in status.clock_skews:
@@ -225,7 +257,10 @@ def check_clocks(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def check_proposals(now: ObservedWorld) -> Iterator[Condition]:
-    """Yield the open proposals of a shared world with their next step. Nothing else tells a party about them."""
+    """Yield a finding that lists the open governance proposals of a shared world, each with its next step.
+
+    This is the only notification of a proposal that a party gets.
+    """
     newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
     if not now.topology.party or newest is None or now.directory is None:
         return
@@ -251,7 +286,10 @@ def check_proposals(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def check_reachability(now: ObservedWorld) -> Iterator[Condition]:
-    """Yield Unknown for the conditions that would otherwise be True only because no validator reports a fault."""
+    """Yield Unknown for the revocation, alert and fault tolerance conditions if no validator responds.
+
+    These conditions would otherwise be True merely because no validator reports a fault.
+    """
     if any(node.name in now.statuses for node in now.validators) and now.directory is not None:
         return
     for kind in (reasons.REVOCATIONS_CONVERGED, reasons.ALERTS_DELIVERED, reasons.FAULT_TOLERANT):
@@ -262,7 +300,11 @@ def check_reachability(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def _why_no_quorum(now: ObservedWorld, before: str) -> str:
-    """Returns the reason for a missing quorum; a world of few validators lacks it whenever one is restarted."""
+    """Return the reason to report for a missing quorum: Starting, Restarting or QuorumLost.
+
+    ``previous_reason`` is the last written reason of QuorumAvailable. A world with few validators loses its quorum
+    during every planned restart, which is reported as Restarting.
+    """
     if before not in _HAD_QUORUM:
         return reasons.STARTING
     away = [node.name for node in now.topology.members if not (now.can_vote(node) or now.is_suspended(node))]
@@ -272,20 +314,26 @@ def _why_no_quorum(now: ObservedWorld, before: str) -> str:
 
 
 def _loss(now: ObservedWorld) -> str:
-    """Returns what a world that stands still has lost: nothing but keys can be, and without them it stands for ever."""
+    """Return the part of a stalled world's message that says which keys to restore, or that nothing is lost.
+
+    A stall itself loses no data. But if the keys of the missing validators are lost, it lasts until they are restored.
+    """
     names = [node.name for node in now.validators if node.key in now.membership.lost and not now.can_vote(node)]
     return f"restore the lost keys of {listing(names)} as {reasons.INVALID_KEY} says" if names else "nothing is lost"
 
 
 def _lost_blocks(now: ObservedWorld) -> str:
-    """Returns what to do when no node has the newest blocks that are known of; empty while one has, or may have."""
+    """Return a message with recovery steps if the nodes have lost blocks that the world is known to have committed.
+
+    Return an empty string if a node still has these blocks, or if too few nodes respond to tell.
+    """
     left = max((status.head.height for status in now.statuses.values()), default=0)
     if left >= now.reached or now.directory is None:
         return ""
     answering = [status.node_id for status in now.statuses.values()]
     short = [member for member in now.directory.members if member.member_id in answering]
     if not is_quorum(now.directory, answering):
-        return ""  # they could not decide anything, and the others may only be starting
+        return ""  # these nodes cannot commit blocks, and the others may only be starting
     which = f"the blocks from {left + 1} to {now.reached}" if left else f"their blocks, up to {now.reached} at least"
     says = f"have lost {which}; they wait, and do not make others in their place"
     if any(status.regaining for status in now.statuses.values()):
@@ -303,14 +351,20 @@ def _lost_blocks(now: ObservedWorld) -> str:
 
 
 def check_ready(now: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
-    """Yields why clients cannot use the world."""
+    """Yield Ready as False if clients cannot use the world, because it has no quorum or no gateway is ready.
+
+    ``quorum`` are the findings of ``check_quorum``.
+    """
     yield from (dataclasses.replace(item, type=reasons.READY) for item in quorum)
     if now.topology.world.spec.gateway.replicas and not now.serves_clients:
         yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet: clients cannot reach the world")
 
 
 def check_progressing(now: ObservedWorld) -> Iterator[Condition]:
-    """Yields what is under way with members, keys and nodes."""
+    """Yield a Progressing finding for each change of members, keys or nodes that is in progress.
+
+    A change that waits for signatures is reported with the status False, because it cannot proceed by itself.
+    """
     kind = reasons.PROGRESSING
     pending = now.membership.pending
     if now.unsigned:
@@ -334,7 +388,7 @@ def check_progressing(now: ObservedWorld) -> Iterator[Condition]:
     if starting:
         yield true(kind, reasons.STARTING, f"not ready yet: {listing(starting)}")
     rotations = now.membership.plan.rotations if now.membership.plan else {}
-    # The end of an overlap comes by itself.
+    # Skip rotations that need no action, such as one that only waits for the end of its overlap period.
     rotating = [name for name, rotation in rotations.items() if not is_at_rest(rotation.step)]
     if rotating:
         yield true(kind, reasons.ROTATION, f"keys under way: {listing(rotating)}")
@@ -349,7 +403,7 @@ def check_moving(now: ObservedWorld) -> Iterator[Condition]:
     elif verdict is None:
         yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
     elif verdict.stalled:
-        # Whether it is idle or busy changes with every action, and is no matter for a condition.
+        # Report only stalls. Whether the world is idle or busy changes with every action, too often for a condition.
         remedy = f"`{now.how_to_ask_for_votes()}` shows more; {_loss(now)}"
         yield false(kind, verdict.state, f"{verdict.message}. {remedy}")
     elif verdict.state in (reasons.STARTING, CATCHING_UP):
@@ -357,7 +411,7 @@ def check_moving(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def check_directory(now: ObservedWorld) -> Iterator[Condition]:
-    """Yield the reasons why not all nodes use the latest membership directory."""
+    """Yield DirectoryConverged findings that explain why not all nodes use the latest membership directory."""
     kind = reasons.DIRECTORY_CONVERGED
     pending = now.membership.pending
     if now.directory is None:
@@ -379,7 +433,10 @@ def check_directory(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
-    """Yield the reasons why a requested revocation is not yet active on all nodes."""
+    """Yield RevocationsConverged findings that explain why a key revocation is not yet active on all nodes.
+
+    Revoked key IDs that match no key of the world are reported too, but leave the condition True.
+    """
     kind = reasons.REVOCATIONS_CONVERGED
     plan = now.membership.revocations
     if plan.refused:
@@ -409,7 +466,7 @@ def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[
             yield false(kind, reasons.REVOCATION_STALLED, f"{says}. Bring these nodes back, or remove them")
         else:
             yield false(kind, reasons.NODES_PENDING, says)
-    # Of who is silent, its other conditions tell: nothing is revoked that it could have missed.
+    # Skip unresponsive nodes. Other conditions report them, and a revocation that they missed is reported above.
     others = [differing[name] for name, item in found.items() if item.state != "silent"]
     if others:
         says = f"not the same keys are revoked at {listing(others)}"
@@ -420,7 +477,7 @@ def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[
 
 
 def _unsigned_revocations(now: ObservedWorld) -> Iterator[Condition]:
-    """Yield the entries of ``spec.revoked`` that have not been signed yet, and so have reached no node."""
+    """Yield a finding for the entries of ``spec.revoked`` that are not signed yet, and so have reached no node."""
     plan, spec = now.membership.revocations, now.topology.world.spec
     listed = [entry.key_id for entry in now.directory.revoked] if now.directory else []
     handled = {*now.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
@@ -438,7 +495,7 @@ def _unsigned_revocations(now: ObservedWorld) -> Iterator[Condition]:
 
 
 def describe_unknown_keys(key_ids: Sequence[str]) -> str:
-    """Returns what a person should know who has revoked keys that the world does not have."""
+    """Return the warning for key IDs in ``spec.revoked`` that match no key of the world."""
     says = f"no key of this world has such an id, so it revokes nothing: {listing(key_ids)}"
     return f"{says}. `agentworld keys list` shows the ids"
 
@@ -448,11 +505,11 @@ def check_alerts(now: ObservedWorld, before: StoredConditions) -> Iterator[Condi
     if now.missing_secrets:
         says = f"{_joined(now.missing_secrets)}. The alerts wait, and go out once it is there"
         yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, says)
-    # Letters that are sent again are no dead ones until that has failed too.
+    # Dead letters count as pending while they are redelivered. Keep the condition False until that has succeeded.
     was_growing = before.get(reasons.ALERTS_DELIVERED, {}).get("reason") == reasons.DEAD_LETTERS_GROWING
     late = [name for name, (dead, pending) in now.dead_letters.items() if dead or (was_growing and pending)]
     if late:
-        # Not in the words of the sinks, which may change with every try, and the condition with them.
+        # Name the sinks but do not quote their errors, which may change with every retry and so change the condition.
         refusing = sorted({name for item in now.statuses.values() for name in item.alerts.refusing})
         why = f" to {listing(refusing)}" if refusing else ""
         says = f"alerts of {listing(late)} could not be delivered{why}, and are kept as dead letters"
@@ -460,7 +517,7 @@ def check_alerts(now: ObservedWorld, before: StoredConditions) -> Iterator[Condi
         yield false(reasons.ALERTS_DELIVERED, reasons.DEAD_LETTERS_GROWING, f"{says}; {remedy}")
 
 
-# Words that stand in several conditions
+# Message fragments that several checks share.
 
 _SEE_VALIDATORS = "the status of each Validator says why"
 
@@ -479,9 +536,9 @@ def _on_its_way(pending: Directory) -> str:
 
 
 def _unsigned(now: ObservedWorld, drafts: Sequence[Draft]) -> str:
-    """Returns which documents wait, who has to sign them, and by which command."""
+    """Return a message that lists the drafts that need signatures, the missing signers, and the command to sign."""
     says = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
-    if not drafts[0].is_shared:  # all are to be signed, and the command is too long to repeat
+    if not drafts[0].is_shared:  # every draft must be signed, and the command is too long to repeat
         return f"{_joined(says)}. Next: {now.how_to_sign(drafts[0])}"
     own = now.membership.active.values()
     for at, draft in enumerate(drafts):

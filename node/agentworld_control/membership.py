@@ -1,17 +1,20 @@
-"""Driver of membership changes: revokes and rotates keys, adds and removes validators, for both homes of a world.
+"""Reconcile a world's membership: revoke and rotate keys, and add and remove validators.
 
-A home is a folder on one machine or a namespace on Kubernetes. One pass takes these steps:
+The operator and the supervisor both run this code, each with its own ``Backend``. The membership directory is the
+signed list of a world's validators and keys. Each version of it has an epoch number, and is signed by the governance
+keys of the previous one. One reconcile takes these steps:
 
-1. follow the signed directories from the genesis to the one in force;
-2. sign the revocations that are asked for, and give all of them to every node: nothing else is as urgent;
-3. plan (``agentworld_core.planning.membership``);
-4. make keys and switch signing;
-5. sign the next directory, unless one is on its way, and submit it;
-6. write the key folders of the validators, then destroy the keys that nothing trusts any more.
+1. Verify the chain of directories from the genesis to the active one.
+2. Sign the requested revocations, and send all revocations to every node. No other change is as urgent.
+3. Plan the changes (``agentworld_core.planning.membership``).
+4. Create keys, and switch the keys that are used for signing.
+5. Sign the next directory, unless one is already pending, and submit it to the nodes.
+6. Write the validators' key directories, then delete the private keys that are no longer trusted.
 
-Each pass starts from what is there, so a home that is killed anywhere continues with its next pass. What is signed is
-stored before any node receives it: no epoch gets a second document while the first may still come into force.
-Signatures that the home cannot give itself ``agentworld_control.signature_collector`` collects.
+Every reconcile starts from the stored and observed state, so a backend can be killed at any point and continue with its
+next reconcile. A signed document is stored before any node receives it (write-ahead). This ensures that no second
+directory is signed for an epoch while the first can still become active. ``signature_collector`` collects the
+signatures that the backend cannot provide itself.
 """
 
 from __future__ import annotations
@@ -73,7 +76,7 @@ from agentworld_core.signing import signed_bytes, valid_signatures
 log = logging.getLogger(__name__)
 
 REFUSAL_BACKOFF_MS = 10_000
-"""How long no other directory is signed after one that every node refused for good."""
+"""How long to wait before signing another directory after all nodes have permanently rejected one."""
 
 _NAME_TAKEN = (
     "put a copy of it back, or have the others admit a new card with --replace. If this home never was the party"
@@ -83,10 +86,12 @@ _NAME_TAKEN = (
 
 @dataclass(frozen=True, kw_only=True)
 class Observation:
-    """Input of one pass; nodes go by the name of their Validator resource or gateway, times are wall milliseconds.
+    """The observed state of a world, which is the input of one membership reconcile.
 
-    ``statuses`` are those of the nodes that answer now. ``peer_ids`` are the stored network identities of validators.
-    ``members_known_at`` is a height that the world has had: nodes below it may know older members alone.
+    Nodes are keyed by the name of their Validator resource or gateway, and ``now_ms`` is Unix time. ``statuses`` holds
+    only the nodes that currently respond. ``peer_ids`` are the validators' stored network identities.
+    ``members_known_at`` is a block height that the world has reached; nodes below it may know only an outdated
+    membership.
     """
 
     topology: Topology
@@ -96,14 +101,20 @@ class Observation:
     now_ms: int
     members_known_at: int = 0
     kept_key_ids: Collection[str] = ()
-    """Keys that the home still has of validators whose manifests are gone: these members are its own to remove."""
+    """The IDs of the validator keys that the backend still stores.
+
+    They identify a member as local even after its manifest is deleted, so that the backend can remove it.
+    """
     unknown_key_ids: Collection[str] = ()
-    """The entries of ``spec.revoked`` that matched no key when nodes last answered, if the home has stored them."""
+    """The entries of ``spec.revoked`` that matched no key when nodes last responded, if the backend stored them."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Refusal:
-    """A node's refusal that no repetition changes; without a node, the reason why a document cannot be signed."""
+    """A node's permanent rejection of a governance document.
+
+    If ``node`` is empty, ``error`` is instead the reason why the document could not be signed.
+    """
 
     error: AgentWorldError
     node: str = ""
@@ -111,15 +122,17 @@ class Refusal:
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipResult:
-    """Result of one pass.
+    """The result of one membership reconcile.
 
-    ``directory`` is in force, None while no node answers; ``pending`` is on its way. ``active`` has the signing key id
-    of each MembershipKey in use, ``peer_ids`` the network identity that counts for each validator.
+    ``directory`` is the latest verified membership directory, or None if no node responds. ``pending`` is the next
+    directory, which is not active yet. ``active`` maps each MembershipKey in use to the ID of the key that it signs
+    with. ``peer_ids`` maps each validator to its valid network identity. ``statements`` are all signed revocations by
+    key ID, and ``revocations`` is the plan for the requested ones.
     """
 
     directory: Directory | None = None
     behind: bool = False
-    """True while no node has the newest blocks that are known of. The directory may then be one of before them."""
+    """Whether all nodes are missing blocks that are known to exist, so that ``directory`` may be outdated."""
     pending: Directory | None = None
     plan: UpkeepPlan | None = None
     active: Mapping[str, str] = field(default_factory=dict)
@@ -127,28 +140,28 @@ class MembershipResult:
     statements: Mapping[str, Revocation] = field(default_factory=dict)
     revocations: RevocationPlan = field(default_factory=RevocationPlan)
     wrong_keys: tuple[tuple[str, InvalidField], ...] = ()
-    """Why a key is lost, cannot be made, or its revocation not be signed, by name of the MembershipKey."""
+    """(MembershipKey name, error) pairs for keys that are lost or cannot be created, or whose revocation failed."""
     lost: tuple[str, ...] = ()
-    """The MembershipKeys of which nodes trust keys alone that this home does not have."""
+    """The names of the MembershipKeys for which the backend has none of the private keys that the nodes trust."""
     refused_revocations: tuple[tuple[str, Refusal], ...] = ()
-    """By key id."""
+    """(key ID, rejection) pairs for the revocations that a node has permanently rejected."""
     refused_directory: Refusal | None = None
     refused_until_ms: int = 0
-    """Until when no other directory is signed."""
+    """The time until which no new directory is signed, after the nodes have rejected one."""
     moved: bool = False
-    """True when something was made, switched or signed, which the nodes have to follow."""
+    """Whether this reconcile made a change that the nodes have to follow, so that another one should run soon."""
     due_ms: tuple[int, ...] = ()
-    """When a wait of a rotation is over, or the next rotation begins."""
+    """The times at which a waiting key rotation can continue, or a scheduled one starts."""
     unsigned: tuple[Draft, ...] = ()
-    """Documents that wait for signatures of keys that are kept elsewhere."""
+    """The documents that still need signatures from governance keys that the backend does not have."""
     elsewhere: tuple[str, ...] = ()
-    """The ids of the members that others run."""
+    """The IDs of the remote members, which another party or backend runs."""
     history: History = field(default_factory=History)
-    """What the epochs up to ``directory`` tell together."""
+    """The key ownership and the last change of members, accumulated over all epochs up to ``directory``."""
 
     @property
     def in_force(self) -> Directory | None:
-        """The directory by which members may be judged, None while nobody knows it."""
+        """The membership directory that decisions can be based on, or None if it is unknown or may be outdated."""
         return None if self.behind else self.directory
 
     @property
@@ -174,15 +187,16 @@ class MembershipResult:
 async def reconcile_membership(
     home: Backend, seen: Observation, *, acting: bool, before: MembershipResult | None = None
 ) -> MembershipResult:
-    """Takes members, keys and revocations of a world one step further; without ``acting`` it changes nothing.
+    """Run one reconcile that moves a world's members, keys and revocations toward the state in its manifests.
 
-    ``before`` is the result of the last pass over the same genesis; it saves requests, and may be lost.
+    If ``acting`` is False, only observe and plan, and change nothing. ``before`` is the result of the previous
+    reconcile for the same genesis. It saves requests to the nodes, and may be omitted, for example after a restart.
     """
     return await _MembershipReconciler(home, seen).run(before or MembershipResult(), acting=acting)
 
 
 class _MembershipReconciler:
-    """One pass; every step returns its result, and ``run`` puts them together."""
+    """A single membership reconcile. ``run`` performs the steps that the module docstring lists."""
 
     def __init__(self, home: Backend, seen: Observation):
         self._backend = home
@@ -206,7 +220,8 @@ class _MembershipReconciler:
         }
 
     async def run(self, before: MembershipResult, *, acting: bool) -> MembershipResult:
-        # 1. Follow the directories.
+        """Perform the reconcile. If the active directory is unknown, only write the validators' key directories."""
+        # Step 1: verify the chain of directories, and recover lost keys.
         signed = self._backend.signed()
         proven = await self._fetch_active_directory(before)
         behind = proven is not None and self._is_behind(proven)
@@ -233,14 +248,14 @@ class _MembershipReconciler:
             return await self._reconcile_with_directory(current, found, before, signed, acting=acting)
         found = replace(found, revocations=RevocationPlan(unknown=self._still_unknown(before)))
         if acting and self._observation.genesis is not None:
-            # Validators start with a key folder, before any of them can name a directory.
+            # A validator needs its key directory to start, which is before any node can report a membership directory.
             return replace(found, active=await self._write_key_directories(found.active, ()))
         return found
 
     def _still_unknown(self, before: MembershipResult) -> tuple[str, ...]:
         """Return the entries of ``spec.revoked`` that matched no key when the directory was last known.
 
-        Without this, a mistyped id would count as a pending revocation whenever no node answers.
+        Without this, a mistyped ID would count as a pending revocation whenever no node responds.
         """
         unknown = {*before.revocations.unknown, *self._observation.unknown_key_ids}.difference(self._key_ids())
         listed = dict.fromkeys(entry.key_id for key in self._topology.keys for entry in key.spec.revoked)
@@ -255,7 +270,8 @@ class _MembershipReconciler:
         *,
         acting: bool,
     ) -> MembershipResult:
-        # 2. Revoke.
+        """Perform steps 2 to 6, which need the active directory ``current``, and return the completed result."""
+        # Step 2: revoke keys.
         statements = {**signed.revocations, **await self._fetch_unknown_revocations(current, signed.revocations)}
         collector = self._create_collector(current, before, acting=acting)
         others = await collector.of_others(statements)
@@ -274,7 +290,7 @@ class _MembershipReconciler:
             found = await self._revoke(current, found, signed, collector)
         else:
             found = replace(found, unsigned=before.unsigned)
-        # 3. Plan. A signed directory that trusts a key which was revoked since may not follow any more.
+        # Step 3: plan. Drop the stored next directory if it is outdated, or trusts a key that has since been revoked.
         revoked = [item.key_id for item in _revoked(current, found.statements)]
         if signed.directory is not None and may_follow(current, signed.directory, revoked):
             found = replace(found, pending=collector.signed_since(signed.directory, found.statements))
@@ -282,7 +298,7 @@ class _MembershipReconciler:
             found = replace(found, pending=next((item for item in complete if isinstance(item, Directory)), None))
         plan = plan_membership(self._plan_inputs(current, found))
         found = replace(found, plan=plan)
-        # 4. to 6. Change keys, publish the next directory, write key folders.
+        # Steps 4 to 6: change keys, publish the next directory, and write the key directories.
         if not acting:
             return found
         found = await self._apply_plan(current, found, plan, collector)
@@ -292,6 +308,7 @@ class _MembershipReconciler:
         return replace(found, unsigned=waiting)
 
     def _create_collector(self, current: Directory, before: MembershipResult, *, acting: bool) -> SignatureCollector:
+        """Create the signature collector for this reconcile. In a shared world it also co-signs with other parties."""
         if not is_shared(current):
             return SignatureCollector(self._backend, self._topology, current, before.unsigned)
         cosigner = Cosigner(
@@ -306,10 +323,14 @@ class _MembershipReconciler:
         )
         return PartySignatureCollector(self._backend, self._topology, cosigner, before.unsigned, sorted(self._reports))
 
-    # Step 1: the directory in force, and what follows from it
+    # Step 1: the active directory, and the state of the keys.
 
     async def _fetch_active_directory(self, before: MembershipResult) -> Directory | None:
-        """Returns the newest directory that a node proves, None when no node does; notes history and who runs whom."""
+        """Fetch the directories up to the newest epoch that a node can prove, and return the last one.
+
+        Nodes are tried in descending order of epoch. Return None if there is no genesis, or if no node provides a valid
+        chain. As a side effect, record the membership history and the remote members.
+        """
         genesis = self._observation.genesis
         if genesis is None:
             return None
@@ -330,9 +351,10 @@ class _MembershipReconciler:
         return None
 
     def _is_behind(self, proven: Directory) -> bool:
-        """True while nodes may know older members alone. By these nobody judges keys, and nothing is signed.
+        """Return whether the nodes are still catching up, so that their membership directory may be outdated.
 
-        Nodes of a restored world begin with the directory of the genesis, and so do those of a party that comes late.
+        No key is evaluated and nothing is signed on the basis of such a directory. The nodes of a restored world, and
+        those of a party that joins late, start with the directory of the genesis.
         """
         if is_shared(proven) and not any(report.in_sync for report in self._reports.values()):
             return True
@@ -340,7 +362,10 @@ class _MembershipReconciler:
         return max(heights, default=0) < self._observation.members_known_at
 
     async def _recover_keys(self, current: Directory, revoked: Collection[str]) -> tuple[tuple[str, InvalidField], ...]:
-        """Has copies taken up of keys that nodes trust and this home has lost; returns which it has not, and why."""
+        """Ask the backend to recover lost private keys, and return a (MembershipKey name, error) pair for each failure.
+
+        A local Validator whose ID belongs to a remote member is reported as an error too.
+        """
         wrong = [(node.key, _taken(node.node_id)) for node in self._validators if node.node_id in self._remote_members]
         for name, trusted in self._find_lost_keys(current, revoked).items():
             try:
@@ -352,7 +377,10 @@ class _MembershipReconciler:
         return tuple(wrong)
 
     def _find_lost_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
-        """Returns the keys that nodes trust, newest first, of each MembershipKey of which none of them is here."""
+        """Return the MembershipKeys for which the backend has none of the private keys that the directory trusts.
+
+        Each name maps to the trusted public keys, newest first.
+        """
         found = {}
         for node in [node for node in self._validators if node.node_id not in self._remote_members]:
             member = find_member(current, node.node_id)
@@ -365,10 +393,14 @@ class _MembershipReconciler:
         return {name: keys for name, keys in newest_first.items() if keys}
 
     def _find_lost_governance_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
-        """Returns the same for governance, empty while those that are left can sign: they bring in others.
+        """Return the lost governance keys, as the candidate public keys for each MembershipKey name.
 
-        No directory says whose a key is. It was that of who has signed with it, and where nobody is known to have, it
-        may be that of everybody who has none.
+        The result is empty while the remaining keys reach the threshold, because they can sign in replacements. In a
+        shared world only this party's key is checked.
+
+        A directory does not record which MembershipKey a governance key belongs to. A lost key is attributed to the
+        MembershipKey that last signed with it. If there is none, it is a candidate for every MembershipKey without a
+        key.
         """
         names, _ = governance_names(self._backend, self._topology)
         trusted = [key for key in current.governance if key.key_id not in revoked]
@@ -393,13 +425,14 @@ class _MembershipReconciler:
         return lost
 
     def _active_key(self, name: str, current: Directory | None) -> str:
-        """Returns the key id that a MembershipKey signs with, empty before the first."""
+        """Return the ID of the key that a MembershipKey currently signs with, or an empty string if it has none yet."""
         ring = self._backend.ring(name)
         if ring.active_key_id:
             return ring.active_key_id
         node = node_of_key(self._topology, name)
         if node is not None:
-            # A running node keeps the keys of a folder that was deleted: until it trusts others it must not lose them.
+            # A running node keeps its keys in memory even if its key directory was deleted. Use the key that it
+            # reports, so that the node does not lose this key before a replacement is trusted.
             report = self._reports.get(node.name)
             return "" if report is None else report.active_key_id
         directory = current or (self._observation.genesis.directory if self._observation.genesis else None)
@@ -407,9 +440,10 @@ class _MembershipReconciler:
         return next((item.key_id for item in reversed(ring.generations) if item.key_id in trusted), "")
 
     def _peer_ids(self, current: Directory | None) -> dict[str, str]:
-        """Returns the network identities that count: a member gets a new one once its node says that it runs with it.
+        """Return the network identity (peer ID) to list in the directory for each validator, by name.
 
-        A node reads its identity when it starts. If the directory were ahead of it, others would drop all it says.
+        A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
+        startup, and if the directory changed before the restart, its peers would drop all its messages.
         """
         found = dict(self._observation.peer_ids)
         for node in self._validators:
@@ -419,20 +453,23 @@ class _MembershipReconciler:
                 found[node.name] = member.peer_id
         return found
 
-    # Step 2: revocations
+    # Step 2: revocations.
 
     def _key_ids(self) -> list[str]:
-        """Returns the ids of all keys that the MembershipKeys of the world have had."""
+        """Return the key IDs of all generations of all MembershipKeys of the world."""
         return [item.key_id for key in self._topology.keys for item in self._backend.ring(key.name).generations]
 
     def _present_members(self, current: Directory) -> list[str]:
-        """Returns the validators that can decide now."""
+        """Return the IDs of the local and remote validators that are in sync and can therefore vote."""
         reports = self._reports
         own = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
         return [*own, *self._remote_reports(current)]
 
     def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:
-        """Returns the members that others run and that are in step, each with the epoch of a node that sees it so."""
+        """Return a synthetic report for each remote member that a local node sees as in sync, by member ID.
+
+        Remote nodes are not polled, so each report takes the highest epoch among the local nodes that see the member.
+        """
         return {
             name: NodeReport(epoch=status.directory.epoch, in_sync=True)
             for status in sorted(self._observation.statuses.values(), key=lambda status: status.directory.epoch)
@@ -443,9 +480,11 @@ class _MembershipReconciler:
     def _verify_stored_revocations(
         self, current: Directory, stored: Mapping[str, Revocation], proven: Mapping[str, Revocation]
     ) -> dict[str, Revocation]:
-        """Returns the revocations of this home that governance has signed: others may write to where they are stored.
+        """Return the stored revocations that have enough valid governance signatures, by key ID.
 
-        A key that has signed one may have been replaced before a directory listed it, so former keys count too.
+        The check is needed because others may have write access to the storage. It is skipped for revocations that the
+        directory lists or that are in ``already_verified``. Signatures of previous governance keys are valid too,
+        because a signing key may have been rotated before a directory listed the revocation.
         """
         rings = [self._backend.ring(key.name) for key in self._topology.keys if key.spec.purpose == "Governance"]
         former = [entry for ring in rings for entry in ring.generations]
@@ -466,9 +505,10 @@ class _MembershipReconciler:
         return found
 
     async def _fetch_unknown_revocations(self, current: Directory, known: Collection[str]) -> dict[str, Revocation]:
-        """Returns the revocations that nodes hold and this home does not: governance gave them to a node itself.
+        """Fetch the revocations that nodes have but whose key IDs are not in ``known``, and return the valid ones.
 
-        Each must prove itself under the directory in force; no node is believed that a key is revoked.
+        Such revocations exist if a governance key holder sent them directly to a node. Nodes are not trusted, so each
+        revocation is verified against the active directory.
         """
         found: dict[str, Revocation] = {}
         for name, report in sorted(self._reports.items()):
@@ -482,7 +522,7 @@ class _MembershipReconciler:
             for statement in received:
                 if statement.key_id in known or statement.key_id in found:
                     continue
-                await asyncio.sleep(0)  # there may be thousands, and the home has other work
+                await asyncio.sleep(0)  # there may be thousands, so let other tasks run
                 try:
                     check_revocation(statement, current, revoked_key_ids=known, forced=True)
                 except AgentWorldError as error:
@@ -495,7 +535,10 @@ class _MembershipReconciler:
     async def _revoke(
         self, current: Directory, found: MembershipResult, signed: SignedDocuments, collector: SignatureCollector
     ) -> MembershipResult:
-        """Signs the revocations that are due, and gives each node those that it does not confirm."""
+        """Sign and store the planned revocations, send unconfirmed ones to the nodes, and return the updated result.
+
+        A revocation that still needs signatures from other key holders becomes a draft in the result's ``unsigned``.
+        """
         statements = dict(found.statements)
         wrong = list(found.wrong_keys)
         drafts = []
@@ -541,10 +584,14 @@ class _MembershipReconciler:
     async def _publish_revocations(
         self, current: Directory, statements: Mapping[str, Revocation]
     ) -> tuple[tuple[str, Refusal], ...]:
-        """Gives each node some of those that it lacks, first of the keys that it trusts; the next pass goes on."""
+        """Send each node a batch of the revocations that it lacks, and return the permanent rejections with their key
+        IDs.
+
+        Revocations of keys that the directory still trusts go first. The next reconcile sends the next batch.
+        """
         trusted = trusted_key_ids(current)
         ordered = sorted(statements.items(), key=lambda item: (item[0] not in trusted, item[0]))
-        # What one node has taken all others have to take, also when nobody forces it any more.
+        # Once one node has accepted a revocation, all nodes must, even if the force annotation has since been removed.
         forced = {key_id for report in self._reports.values() for key_id in report.revoked}
         forced |= {
             entry.key_id
@@ -566,11 +613,13 @@ class _MembershipReconciler:
         answers = zip(missing, refusals, strict=True)
         return tuple((statement.key_id, refusal) for (_, statement), refusal in answers if refusal is not None)
 
-    # Step 3: the plan
+    # Step 3: the plan.
 
     def _plan_inputs(self, current: Directory, found: MembershipResult) -> MembershipInputs:
+        """Assemble the input of the membership planner from the node reports, the key rings and the result so far."""
         reports = self._reports
-        # A lost key gets a successor as long as governance can sign that nodes trust it.
+        # A lost validator key can be replaced only if no governance key is lost, because governance must sign the
+        # change.
         governs = all(self._keys[name].spec.purpose == "Validator" for name in found.lost)
         taken = [node.key for node in self._validators if node.node_id in self._remote_members]
         own = [node for node in self._validators if node.name in reports and node.key not in taken]
@@ -594,12 +643,15 @@ class _MembershipReconciler:
             now_ms=self._observation.now_ms,
         )
 
-    # Steps 4 to 6: keys, the next directory, key folders
+    # Steps 4 to 6: keys, the next directory, and key directories.
 
     async def _apply_plan(
         self, current: Directory, found: MembershipResult, plan: UpkeepPlan, collector: SignatureCollector
     ) -> MembershipResult:
-        """Does what the plan asks for; whatever fails is tried again in the next pass."""
+        """Create and switch keys, publish the next directory, and delete retired keys, as the plan requires.
+
+        Return the updated result. A step that fails is retried in the next reconcile.
+        """
         active = {**found.active, **dict(plan.switch)}
         due = []
         wrong = list(found.wrong_keys)
@@ -627,7 +679,7 @@ class _MembershipReconciler:
         found = await self._publish_directory(current, found, plan.publish, collector)
         active = await self._write_key_directories(active, plan.rotations.values())
         for name, key_id in plan.ended:
-            # No node finds it in its key folder any more.
+            # This is safe now, because the key has just been removed from the key directories.
             await self._backend.destroy_keys(name, [key_id])
         return replace(found, active=active)
 
@@ -638,7 +690,11 @@ class _MembershipReconciler:
         changes: DirectoryChanges | None,
         collector: SignatureCollector,
     ) -> MembershipResult:
-        """Signs the next epoch when one is due and none is on its way, and submits the one that is."""
+        """Sign and store the next membership directory if one is needed, and submit the pending one to the nodes.
+
+        No directory is signed while another one is pending, or during the backoff after a rejection. A directory that
+        still needs signatures is added to the result's ``unsigned`` instead of being submitted.
+        """
         before = found
         announced = any(report.pending_epoch > current.epoch for report in self._reports.values())
         if changes is not None and found.pending is None and not announced and found.refused_directory is None:
@@ -659,7 +715,7 @@ class _MembershipReconciler:
         if found.pending is None:
             return found
         if self._backend.signed().directory != found.pending:
-            # It cannot be stored. If a node had it, a second document could be signed for its epoch.
+            # The directory could not be stored. If a node received it, we could later sign a second one for its epoch.
             return before
         draft = collector.waiting(found.pending, found.statements)
         if draft is not None:
@@ -667,10 +723,10 @@ class _MembershipReconciler:
         refusal = await self._submit(found.pending)
         if refusal is None:
             return found
-        # Nothing can put it in force any more, so another may be signed for its epoch.
+        # Every node has rejected it, so it can never become active, and another one may be signed for its epoch.
         await self._backend.store(replace(signed, directory=None))
         if not collector.binds and refusal.error.reason in (FORKED, OUTDATED):
-            return replace(found, pending=None)  # another party was first
+            return replace(found, pending=None)  # another party's directory won this epoch
         return replace(
             found,
             pending=None,
@@ -679,7 +735,10 @@ class _MembershipReconciler:
         )
 
     async def _submit(self, pending: Directory) -> Refusal | None:
-        """Gives the directory to every node that lacks it; returns a refusal when every node refuses it for good."""
+        """Send a directory to every node that does not have it yet.
+
+        Return a rejection only if all responding nodes reject the directory permanently, and None otherwise.
+        """
         missing = [
             name for name, report in self._reports.items() if max(report.epoch, report.pending_epoch) < pending.epoch
         ]
@@ -693,7 +752,11 @@ class _MembershipReconciler:
         return refusals[0]
 
     async def _write_key_directories(self, active: Mapping[str, str], rotations: Iterable[Rotation]) -> dict[str, str]:
-        """Writes each validator's key folder; returns the signing keys, with a first one for a new validator."""
+        """Write each validator's private keys to its key directory, without the keys that a rotation has retired.
+
+        ``active`` maps MembershipKey names to signing key IDs. Return a copy in which a new validator has its first
+        key.
+        """
         chosen = dict(active)
         over = [key_id for rotation in rotations for key_id in rotation.ended]
         for node in self._validators:
@@ -702,23 +765,28 @@ class _MembershipReconciler:
             if not signing and signers:
                 signing = signers[max(signers)].key_id
             if signing not in [signer.key_id for signer in signers.values()]:
-                # The file of the signing key is lost: the folder still has the key, so it stays as it is.
+                # The backend has lost the signing key. The key directory may hold the only copy, so do not overwrite
+                # it.
                 continue
             chosen[node.key] = signing
-            # The signing key stays, even when it is revoked, until another one signs.
+            # Keep the signing key, even if it is revoked, until another key takes over.
             kept = {n: signer for n, signer in signers.items() if signer.key_id == signing or signer.key_id not in over}
             await self._backend.write_key_folder(node, kept, signing)
         return chosen
 
 
 def _is_to_sign_again(statement: Revocation, current: Directory) -> bool:
-    """True when a key that signed a revocation has gone: other parties could not check an epoch that lists it."""
+    """Return whether a revocation must be signed again, because one of its signers is no longer a governance key.
+
+    The other parties of a shared world could not verify a directory that lists such a revocation. This does not apply
+    while the revoked key is itself a governance key.
+    """
     governing = [key.key_id for key in current.governance]
     return statement.key_id not in governing and any(item.key_id not in governing for item in statement.signatures)
 
 
 def _taken(member_id: str) -> InvalidField:
-    """Returns the error that a manifest names a validator which is not of this home."""
+    """Build the error for a Validator manifest whose ID belongs to a member that another party or backend runs."""
     remedy = (
         "give this Validator another id. If the member was of this home, and its keys and its identity are lost, take"
         f" it out first: agentworld governance prepare remove {member_id}"
@@ -727,11 +795,14 @@ def _taken(member_id: str) -> InvalidField:
 
 
 async def _refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
-    """Returns why a node refuses a document for good; None when it took it, does not answer, or may take it later."""
+    """Await a request that sends a document to a node, and return the rejection if it is permanent.
+
+    Return None if the node accepts the document, does not respond, or may accept it later.
+    """
     try:
         await request
     except AgentWorldError as error:
-        # A node that fails to answer (500 and above) may do so the next time.
+        # A server error (status 500 and above) may be transient.
         has_failed = isinstance(error, GatewayError) and error.status >= 500
         if not error.retryable and not has_failed:
             return Refusal(error=error, node=node)
@@ -740,16 +811,17 @@ async def _refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
 
 
 def _revoked(current: Directory, statements: Mapping[str, Revocation]) -> tuple[RevokedKey, ...]:
-    """Returns all revocations known, those that no directory lists yet included."""
+    """Return all revoked keys, sorted by key ID: the ones in the directory, and the ones that it does not list yet."""
     known = {key_id: revoked_key(statement) for key_id, statement in statements.items()}
     known |= {item.key_id: item for item in current.revoked}
     return tuple(known[key_id] for key_id in sorted(known))
 
 
 async def follow_directories(node: GatewayClient, known: Directory, epoch: int) -> Directory:
-    """Returns the directory of an epoch, as a node proves it from one that is known.
+    """Fetch the membership directories after ``known`` from a node, up to ``epoch``, and return the last one.
 
-    No node is believed: each epoch must follow the one before it, signed by its governance.
+    The node is not trusted. Raise AgentWorldError unless each directory is a valid successor of the previous one,
+    signed by its governance keys.
     """
     while known.epoch < epoch:
         following = await node.directory(known.epoch + 1)
@@ -759,7 +831,10 @@ async def follow_directories(node: GatewayClient, known: Directory, epoch: int) 
 
 
 def parse_manifest_time(text: str, *, field: str) -> int:
-    """Returns the milliseconds since 1970 of a time in a manifest, 0 for no text; InvalidField for other text."""
+    """Convert a timestamp from a manifest to Unix milliseconds, or return 0 for an empty string.
+
+    Raise InvalidField, naming ``field``, if the text is not a valid timestamp.
+    """
     if not text:
         return 0
     milliseconds = parse_time(text)

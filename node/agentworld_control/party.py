@@ -1,4 +1,8 @@
-"""Card and invitation of a party, the same on one machine and on Kubernetes."""
+"""Build the two documents with which parties join a shared world: the card and the invitation.
+
+A party's card lists its public keys and validators, so that the other parties can admit it. An invitation tells a new
+party which genesis to fetch, and from which peers.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,15 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
 MAX_INVITATION_PEERS = 8
-"""So many addresses an invitation has at most."""
+"""The maximum number of peer addresses in an invitation."""
 
 
 def build_card(home: HasSigners, topology: Topology, identities: Mapping[str, Ed25519Signer]) -> Card | None:
-    """Returns the signed card of a party, None while a key or an identity is missing; these go by name of the node."""
+    """Build and sign this party's card, which lists its governance key and validators for admission to a world.
+
+    ``identities`` are the validators' network identity keys, by node name. Return None if the manifests are invalid, or
+    if a key or an identity does not exist yet.
+    """
     names = [topology.governance_keys[0], *(node.key for node in topology.members)]
     newest = {name: max(found.items()) for name in names if (found := home.signers(name))}
     if topology.problems or len(newest) < len(names) or any(node.name not in identities for node in topology.members):
@@ -38,6 +46,6 @@ def build_card(home: HasSigners, topology: Topology, identities: Mapping[str, Ed
 
 
 def build_invitation(directory: Directory, genesis_hash: str) -> Invitation:
-    """Returns the invitation to a world, with the addresses of the members of a directory."""
+    """Build an invitation to a shared world, with the genesis hash and the addresses of some of its members."""
     addresses = [address for member in directory.members if (address := address_of(member))]
     return Invitation(world_id=directory.world_id, genesis_hash=genesis_hash, peers=addresses[:MAX_INVITATION_PEERS])

@@ -1,8 +1,11 @@
-"""How a home comes by the signatures of governance.
+"""Collect the m-of-n governance signatures for a genesis, a membership directory or a revocation.
 
-It signs with the keys that it has. Where people keep others, a document waits where all signers find it, and each pass
-takes over what they have signed. In a shared world every document lacks some at first: nodes pass it to the other
-parties' homes, each of which signs what ``agentworld_core.membership.cosigning`` says.
+The backend signs with the governance keys that it has. If other keys are held offline, it stores the document as a
+draft, where the key holders can sign it. Each reconcile merges the signatures that they have added.
+
+In a shared world, every document starts without the other parties' signatures. The nodes gossip the draft to the other
+parties' backends, and each of them decides by the rules in ``agentworld_core.membership.cosigning`` whether to sign it
+automatically.
 """
 
 from __future__ import annotations
@@ -31,14 +34,14 @@ _Signable = TypeVar("_Signable", Directory, Revocation)
 
 
 class SignatureCollector:
-    """The signatures of one pass, in a world of one home.
+    """Collects governance signatures during one reconcile of a world that a single backend manages.
 
-    ``earlier`` are the documents that waited after the pass before. Each ``revoked`` has the ids of the keys whose
-    revocation is proven by then.
+    ``current`` is the active membership directory, and ``earlier`` are the drafts that were incomplete after the
+    previous reconcile. In every method, ``revoked`` holds the IDs of the keys with a verified revocation.
     """
 
     binds = True
-    """Whether a directory that lacks signatures keeps this home from signing another one for its epoch."""
+    """Whether an incompletely signed directory prevents this backend from signing another one for the same epoch."""
 
     def __init__(self, home: Backend, topology: Topology, current: Directory, earlier: Sequence[Draft]):
         self._backend = home
@@ -48,7 +51,11 @@ class SignatureCollector:
         self._known_drafts = [*earlier, *self._stored_drafts]
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
-        """Returns the documents that people have put where signers find them, once one of governance has signed."""
+        """Return the stored drafts that still apply to the active directory and have at least one valid signature.
+
+        This picks up documents that key holders have prepared themselves. The signatures from all copies of a document
+        are merged.
+        """
         found: dict[str, Draft] = {}
         names, _ = governance_names(self._backend, self._topology)
         for copy in self._stored_drafts:
@@ -58,7 +65,7 @@ class SignatureCollector:
             else:
                 fits = isinstance(document, Directory) and may_follow(self._current, document, revoked)
             if fits:
-                # Who may sign follows from what is in force here, and not by what the file says.
+                # The file is untrusted, so take the valid signers from the active directory instead.
                 draft = replace(copy, current=self._current, revoked=tuple(sorted(revoked)), names=names)
                 draft = functools.reduce(Draft.merged, self._known_drafts, draft)
                 if draft.document.signatures:
@@ -66,13 +73,20 @@ class SignatureCollector:
         return list(found.values())
 
     def waiting(self, document: Directory | Revocation, revoked: Collection[str]) -> Draft | None:
-        """Returns the draft of a document that lacks signatures which keys that are kept elsewhere can give."""
+        """Return a draft of the document if it still needs signatures that offline governance keys can provide.
+
+        Return None if the document is fully signed, or if no known offline key can add a missing signature.
+        """
         names, elsewhere = governance_names(self._backend, self._topology)
         draft = Draft(document=document, current=self._current, revoked=tuple(sorted(revoked)), names=names)
         return draft if any(key.key_id in elsewhere for lack in draft.lacks() for key in lack.keys) else None
 
     def directory(self, unsigned: Directory, revoked: Collection[str]) -> Directory:
-        """Returns the signed next epoch; a change of governance needs the signatures of the old keys and the new."""
+        """Sign the next membership directory with the backend's governance keys, validate it, and return it.
+
+        A change of governance needs signatures from both the old and the new keys. The result may still need signatures
+        from offline keys. Raise AgentWorldError if it is not a valid successor of the active directory.
+        """
         trusted = (*self._current.governance, *unsigned.governance)
         proposed = sign_for_governance(self._backend, self._topology, unsigned, trusted, revoked=revoked)
         if self.waiting(proposed, revoked) is None:
@@ -82,9 +96,10 @@ class SignatureCollector:
         return proposed
 
     def signed_since(self, pending: Directory, revoked: Collection[str]) -> Directory | None:
-        """Returns the stored next epoch with what people have signed since.
+        """Return the pending membership directory with the signatures that key holders have added since it was stored.
 
-        None when they have taken its draft away: another one is made, of what is wished for now.
+        Return None if the user has deleted its draft. The caller then builds a new directory from the current
+        manifests.
         """
         draft = self.waiting(pending, revoked)
         if draft is not None and draft.file_name not in self._backend.unsigned():
@@ -92,9 +107,10 @@ class SignatureCollector:
         return self._merge_known_signatures(pending, revoked)
 
     def revocation(self, unsigned: Revocation, wished_ms: int, revoked: Collection[str]) -> Revocation:
-        """Returns the signed revocation; its own key signs only where the others do not reach the threshold.
+        """Sign a revocation with the backend's governance keys, and return it with all signatures collected so far.
 
-        ``wished_ms`` is the time that the manifest gives it, 0 for none.
+        The key being revoked signs only if the other keys do not reach the threshold. ``wished_ms`` is the revocation
+        time from the manifest, or 0 if the manifest has none.
         """
         unsigned = replace(unsigned, revoked_at_ms=self._revocation_time(unsigned, wished_ms, revoked))
         sign = functools.partial(sign_for_governance, self._backend, self._topology, unsigned, self._current.governance)
@@ -104,22 +120,26 @@ class SignatureCollector:
         return self._merge_known_signatures(statement, revoked)
 
     async def keep(self, waiting: Sequence[Draft], _statements: Mapping[str, Revocation]) -> None:
-        """Leaves these documents where signers find them, and no others."""
+        """Store these drafts where key holders can sign them, and delete all other stored drafts."""
         await self._backend.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
 
     def _revocation_time(self, unsigned: Revocation, wished_ms: int, _revoked: Collection[str]) -> int:
+        """Return the timestamp for a revocation: the manifest's, or else that of an existing draft, or else its own.
+
+        Reusing a draft's timestamp keeps the document identical, so that the signatures collected so far stay valid.
+        """
         if wished_ms:
             return wished_ms
         in_progress = self._revocations_in_progress(unsigned)
         return in_progress[0].revoked_at_ms if in_progress else unsigned.revoked_at_ms
 
     def _revocations_in_progress(self, unsigned: Revocation) -> list[Revocation]:
-        """Returns the revocations of the same key that people are signing already: these have a time."""
+        """Return the revocations of the same key for which a draft already exists."""
         documents = [copy.document for copy in self._known_drafts]
         return [item for item in documents if isinstance(item, Revocation) and item.key_id == unsigned.key_id]
 
     def _merge_known_signatures(self, document: _Signable, revoked: Collection[str]) -> _Signable:
-        """Returns a document with the signatures that people have given copies of it, as far as it lacks any."""
+        """Return the document with the signatures from all known drafts of it, if it still needs any."""
         draft = self.waiting(document, revoked)
         if draft is None:
             return document
@@ -127,9 +147,12 @@ class SignatureCollector:
 
 
 class PartySignatureCollector(SignatureCollector):
-    """The same for one party of a shared world, whose ``nodes`` carry documents to the others and back."""
+    """Collects governance signatures during one reconcile for one party of a shared world.
 
-    binds = False  # others propose for the same epoch, and a block decides
+    Drafts are exchanged with the other parties through this party's ``nodes``, which gossip them.
+    """
+
+    binds = False  # other parties may propose for the same epoch, and consensus picks one
 
     def __init__(
         self, home: Backend, topology: Topology, cosigner: Cosigner, earlier: Sequence[Draft], nodes: Sequence[str]
@@ -141,8 +164,11 @@ class PartySignatureCollector(SignatureCollector):
         self._external_drafts: list[Draft] = []
 
     async def of_others(self, revoked: Collection[str]) -> list[Draft]:
-        """Returns what any party offers or a person has signed here, each signed if this home signs it by itself."""
-        # What lies here stays until a node says otherwise: a person may be about to sign it.
+        """Return the drafts that any party has gossiped or that a local key holder has signed.
+
+        Drafts that this party approves automatically are returned with its signature added.
+        """
+        # If no node responds, keep the known drafts, because a user may be about to sign one of them.
         heard = [copy.document for copy in self._known_drafts if not isinstance(copy.document, Genesis)]
         for name in self._nodes:
             try:
@@ -158,20 +184,25 @@ class PartySignatureCollector(SignatureCollector):
         return self._external_drafts
 
     def waiting(self, document: Directory | Revocation, revoked: Collection[str]) -> Draft | None:
-        """Returns the draft of a document that lacks signatures."""
+        """Return a draft of the document if it still needs signatures, or None if it is fully signed."""
         draft = self._cosigner_with(revoked).draft(document)
         return draft if draft.lacks() else None
 
     def directory(self, unsigned: Directory, revoked: Collection[str]) -> Directory:
-        """Returns the next epoch as this party proposes it."""
+        """Sign the next membership directory as this party's proposal, and return it with all known signatures."""
         return cast("Directory", self._cosigner_with(revoked).proposal(unsigned, self._known_drafts).document)
 
     async def keep(self, waiting: Sequence[Draft], statements: Mapping[str, Revocation]) -> None:
-        """Keeps what people have decided here too, and has the nodes pass on what was signed here."""
+        """Store the drafts for the local key holders, and gossip the ones that this party has signed.
+
+        Changes of members that a local key holder has approved stay stored too, because they may have to be signed
+        again on top of a later epoch. ``statements`` are the fully signed revocations, by key ID.
+        """
         cosigner = self._cosigner_with(statements)
         await super().keep([*cosigner.decisions([*self._external_drafts, *self._stored_drafts]), *waiting], statements)
         offered = [draft.document for draft in waiting if cosigner.offers(draft, self._gossiped)]
-        # Nodes take no second revocation of a key, so a home that still collects signatures for one gets them this way.
+        # Nodes accept only one revocation per key. If another party is still collecting signatures for a key that we
+        # have a complete revocation for, gossip ours as a draft, so that this party receives the signatures.
         begun = [item.key_id for item in self._gossiped if isinstance(item, Revocation)]
         offered += [item for key_id, item in statements.items() if key_id in begun and item not in self._gossiped]
         for document in [item for item in offered if not isinstance(item, Genesis)]:
@@ -179,24 +210,28 @@ class PartySignatureCollector(SignatureCollector):
                 try:
                     await self._backend.client(name).offer_draft(document)
                 except AgentWorldError as error:
-                    # A node that is a block ahead refuses it, and one of an earlier release passes nothing on.
+                    # A node that is one block ahead rejects the draft, and nodes of older releases do not gossip
+                    # drafts.
                     log.debug("node %s passes no document on: %s", name, error)
 
     def _revocation_time(self, unsigned: Revocation, _wished_ms: int, revoked: Collection[str]) -> int:
-        # From its time on it waits for the others, whatever the manifest says; then it is made anew.
+        # A draft expires a fixed time after its timestamp, so the manifest's time is ignored. Reuse the timestamp of
+        # our own draft until it expires, and then start a new draft.
         own = [item for item in self._revocations_in_progress(unsigned) if item.requester_id == unsigned.requester_id]
         return next(filter(self._cosigner_with(revoked).fits, own), unsigned).revoked_at_ms
 
     def _cosigner_with(self, revoked: Collection[str]) -> Cosigner:
+        """Return a copy of the cosigner that also treats the given key IDs as revoked."""
         return replace(self._cosigner, revoked={*revoked, *self._cosigner.revoked})
 
 
 def sign_for_governance(
     home: Backend, topology: Topology, document: _T, trusted: Iterable[KeyEntry], *, revoked: Collection[str]
 ) -> _T:
-    """Returns the document signed with every governance key of the home that is trusted and not revoked.
+    """Return the document signed with each of the backend's governance keys that is in ``trusted`` and not revoked.
 
-    Keys that the World no longer names sign too: the directory in force trusts them until the next one.
+    This includes keys that have been removed from the World's spec, because the active directory trusts them until the
+    next one replaces it.
     """
     wanted = [key.key_id for key in trusted if key.key_id not in revoked]
     for signer in governance_signers(home, topology):
@@ -206,7 +241,7 @@ def sign_for_governance(
 
 
 def governance_signers(home: HasSigners, topology: Topology) -> list[Ed25519Signer]:
-    """Returns the governance keys of which the home has the private half."""
+    """Return all private governance keys that the backend has, of all generations."""
     governance = [key.name for key in topology.keys if key.spec.purpose == "Governance"]
     return [signer for name in governance for signer in home.signers(name).values()]
 
@@ -219,9 +254,11 @@ def create_genesis(
     now_ms: int,
     modules: Sequence[GenesisModule] = (),
 ) -> Genesis | None:
-    """Returns the genesis of a world with all signatures that there are, None while a key or an identity is missing.
+    """Build a world's genesis, and sign it with all governance signatures that are available.
 
-    Where governance keys are kept elsewhere it may lack some: it is then to wait as a ``Draft``.
+    ``peer_ids`` are the validators' network identities, by node name. Return None if a key or an identity does not
+    exist yet. If governance keys are held offline, the result may still need signatures, and the caller must store it
+    as a draft.
     """
     rings = {name: home.ring(name) for name in (*topology.governance_keys, *(node.key for node in topology.members))}
     keys = {name: ring.newest for name, ring in rings.items() if ring.newest is not None}
@@ -234,7 +271,8 @@ def create_genesis(
         return sign_genesis(built, signers)
     copies = read_stored_drafts(home)
     for copy in copies:
-        # People may be signing it already; then it has a time. All else has to be what is wished for now.
+        # Key holders may already be signing this draft. Reuse its timestamp so that their signatures stay valid, but
+        # only if everything else still matches the current manifests.
         if isinstance(copy.document, Genesis):
             begun_ms = copy.document.created_at_ms
             begun = build_genesis(topology, peer_ids, keys, created_at_ms=begun_ms, modules=modules)
@@ -247,20 +285,21 @@ def create_genesis(
 
 
 def draft_of_genesis(home: Backend, topology: Topology, genesis: Genesis) -> Draft:
-    """Returns a genesis as people get it to sign."""
+    """Wrap a genesis in a draft for key holders to sign, labeled with the names of the governance keys."""
     return Draft(document=genesis, names=governance_names(home, topology)[0])
 
 
 def merge_stored_signatures(home: Backend, topology: Topology, draft: Draft) -> Draft:
-    """Returns a document as people get it to sign, with the signatures that have come."""
+    """Return the draft with the signatures from its stored copies added, and labeled with the governance key names."""
     draft = replace(draft, names=governance_names(home, topology)[0])
     return functools.reduce(Draft.merged, read_stored_drafts(home), draft)
 
 
 def governance_names(home: Backend, topology: Topology) -> tuple[dict[str, str], set[str]]:
-    """Returns the MembershipKey of each governance key by key id, and the ids of those whose private half is not here.
+    """Return a map from governance key ID to MembershipKey name, and the IDs of the keys that are held offline.
 
-    A key that is lost is not among them: nothing is known of it any more.
+    A key is offline if the backend knows its public key but does not have the private key. A lost key appears in
+    neither result, because the backend has no record of it.
     """
     rings = {key.name: home.ring(key.name) for key in topology.keys if key.spec.purpose == "Governance"}
     names = {entry.key_id: name for name, ring in rings.items() for entry in ring.generations}
@@ -268,7 +307,7 @@ def governance_names(home: Backend, topology: Topology) -> tuple[dict[str, str],
 
 
 def read_stored_drafts(home: Backend) -> list[Draft]:
-    """Returns what lies where documents wait for signatures, without files that are something else."""
+    """Parse and return the backend's stored drafts. Log and skip files that are not valid drafts."""
     found = []
     for name, data in sorted(home.unsigned().items()):
         try:
