@@ -157,16 +157,16 @@ def serialize_conditions(found: Iterable[Condition], before: StoredConditions, *
     A condition keeps its ``lastTransitionTime`` from ``before`` unless its status has changed.
     """
     rows = []
-    for item in found:
-        known = before.get(item.type, {})
-        same = known.get("status") == item.status and known.get("lastTransitionTime")
+    for condition in found:
+        previous = before.get(condition.type, {})
+        keeps_time = previous.get("status") == condition.status and previous.get("lastTransitionTime")
         rows.append(
             {
-                "type": item.type,
-                "status": item.status,
-                "lastTransitionTime": known["lastTransitionTime"] if same else timestamp(now_ms),
-                "reason": item.reason,
-                "message": item.message[:MAX_MESSAGE_LENGTH],
+                "type": condition.type,
+                "status": condition.status,
+                "lastTransitionTime": previous["lastTransitionTime"] if keeps_time else timestamp(now_ms),
+                "reason": condition.reason,
+                "message": condition.message[:MAX_MESSAGE_LENGTH],
             }
         )
     return rows

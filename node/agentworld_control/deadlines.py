@@ -74,7 +74,7 @@ def keep_deadline(stored: object, *, now_ms: int, timeout_ms: int = STALLED_MS) 
 
 
 def check_deadlines(
-    now: ObservedWorld,
+    observed: ObservedWorld,
     findings: Sequence[Condition],
     stored: Sequence[Mapping[str, Any]],
     *,
@@ -86,31 +86,31 @@ def check_deadlines(
     ``other_waits`` always get a deadline. They are waits that no condition shows until they are overdue.
     """
     stored_deadlines = {row.get("id"): row.get("deadline") for row in stored}
-    waits = {_identify(now, finding): finding for finding in (*_select_waits(now, findings), *other_waits)}
+    waits = {_wait_id(observed, finding): finding for finding in (*_select_waits(observed, findings), *other_waits)}
     rows, overdue = [], []
     for wait_id, finding in list(waits.items())[:MAX_WAITS]:
-        timeout_ms = _timeout_ms(now, finding)
-        deadline_ms = keep_deadline(stored_deadlines.get(wait_id), now_ms=now.now_ms, timeout_ms=timeout_ms)
+        timeout_ms = _timeout_ms(observed, finding)
+        deadline_ms = keep_deadline(stored_deadlines.get(wait_id), now_ms=observed.now_ms, timeout_ms=timeout_ms)
         rows.append({"id": wait_id, "condition": finding.type, "deadline": timestamp(deadline_ms)})
-        if now.now_ms >= deadline_ms:
+        if observed.now_ms >= deadline_ms:
             overdue.append(finding.message)
     if not overdue:
         return Deadlines(waits=tuple(rows), overdue=())
     message = f"no progress for {STALLED_MS // 60_000} minutes: {'; '.join(dict.fromkeys(overdue))}"
-    if causes := [*_describe_nodes(now), *_describe_rotations(now)]:
+    if causes := [*_describe_nodes(observed), *_describe_rotations(observed)]:
         message += f". Waiting for {listing(causes)}"
     return Deadlines(waits=tuple(rows), overdue=(true(reasons.DEGRADED, reasons.PROGRESS_DEADLINE_EXCEEDED, message),))
 
 
-def _select_waits(now: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
+def _select_waits(observed: ObservedWorld, findings: Sequence[Condition]) -> list[Condition]:
     """Return the findings that describe a wait that should end automatically, and therefore need a deadline."""
-    spec = now.topology.world.spec
+    spec = observed.topology.world.spec
     faults = {finding.reason for finding in findings if finding.type == reasons.DEGRADED}
     quorum_reasons = {finding.reason for finding in findings if finding.type == reasons.QUORUM_AVAILABLE}
     if spec.hibernated or quorum_reasons & {reasons.QUORUM_LOST, reasons.BLOCKS_LOST}:
         return []  # nothing can make progress, and the cause is already reported
     waits = [finding for finding in findings if finding.reason in _WAIT_REASONS.get((finding.type, finding.status), ())]
-    if not now.genesis_hash:
+    if not observed.genesis_hash:
         # A joining party waits for its user until the spec names the genesis to fetch and the peers to ask.
         needs_invitation = spec.join is not None and not (spec.join.genesis_hash and spec.join.peers)
         if spec.paused or needs_invitation:
@@ -120,10 +120,10 @@ def _select_waits(now: ObservedWorld, findings: Sequence[Condition]) -> list[Con
     if spec.paused:
         return stalls
     is_admitted = all(finding.reason != reasons.NOT_ADMITTED for finding in findings)
-    if now.unsigned or not is_admitted:
+    if observed.unsigned or not is_admitted:
         # Changes of members and keys are blocked by a document that users have yet to sign, which may take days.
         unrelated = [reasons.ROLLING, reasons.WRITER_TRANSFER, reasons.NODES_PENDING, reasons.NODES_DIVERGED]
-        if now.topology.party and is_admitted:
+        if observed.topology.party and is_admitted:
             # The other parties co-sign these automatically, so another party's draft must not suspend their deadline.
             unrelated += [reasons.ROTATION, reasons.REPLACED_FIRST, reasons.REVOCATION_STALLED]
         waits = [wait for wait in waits if wait.type == reasons.READY or wait.reason in unrelated]
@@ -133,44 +133,44 @@ def _select_waits(now: ObservedWorld, findings: Sequence[Condition]) -> list[Con
     return [*stalls, *waits]
 
 
-def _identify(now: ObservedWorld, wait: Condition) -> str:
+def _wait_id(observed: ObservedWorld, wait: Condition) -> str:
     """Return an ID for a wait that stays the same for as long as the wait makes no progress."""
     if wait.type == reasons.MOVING:
         state = ""  # reason and message change from one failed round to the next
     elif wait.reason == reasons.ROLLING:
         # Only a replaced pod is progress. The message also changes whenever a failed canary is tried again.
-        state = " ".join([*now.outdated, *now.followers])
+        state = " ".join([*observed.outdated, *observed.followers])
     elif wait.type == reasons.REVOCATIONS_CONVERGED:
         state = wait.message.partition(";")[0]  # the remedy grows when NodesPending becomes RevocationStalled
     else:
         state = wait.message
     if wait.reason in (reasons.STARTING, reasons.JOINING, reasons.ROLLING, reasons.NODES_PENDING):
-        state = " ".join([state, *sorted(now.startups.values())])  # a long migration or rebuild is progress
+        state = " ".join([state, *sorted(observed.startups.values())])  # a long migration or rebuild is progress
     return content_id(f"{wait.type} {state}".encode())[:16]
 
 
-def _timeout_ms(now: ObservedWorld, wait: Condition) -> int:
+def _timeout_ms(observed: ObservedWorld, wait: Condition) -> int:
     """Return how many milliseconds a wait may last without progress."""
-    if wait.reason == reasons.ROLLING and now.directory is not None:
-        return STALLED_MS + PARTY_TURN_MS * len(parties(now.directory))  # each party first waits for its turn
+    if wait.reason == reasons.ROLLING and observed.directory is not None:
+        return STALLED_MS + PARTY_TURN_MS * len(parties(observed.directory))  # each party first waits for its turn
     return STALLED_MS
 
 
-def _describe_nodes(now: ObservedWorld) -> Iterator[str]:
+def _describe_nodes(observed: ObservedWorld) -> Iterator[str]:
     """Yield a description of each node that should be running but is unreachable or not in sync."""
-    for name in now.listeners if now.genesis_hash else ():
-        status = now.statuses.get(name)
+    for name in observed.listeners if observed.genesis_hash else ():
+        status = observed.statuses.get(name)
         if status is None:
-            yield f"{name}: {now.explain_silence(name)}"
+            yield f"{name}: {observed.explain_silence(name)}"
         elif not status.in_sync:
             # Omit the number of blocks, which would change the condition on every reconcile.
             reason = re.sub(r"^\d+ blocks behind", "still fetching blocks", status.sync_reason)
             yield f"{name}: {reason or 'not in sync'}"
 
 
-def _describe_rotations(now: ObservedWorld) -> Iterator[str]:
+def _describe_rotations(observed: ObservedWorld) -> Iterator[str]:
     """Yield a description of each key rotation that is blocked, with the event that it is waiting for."""
-    rotations = now.membership.plan.rotations if now.membership.plan else {}
+    rotations = observed.membership.plan.rotations if observed.membership.plan else {}
     for name, rotation in rotations.items():
         if isinstance(rotation.step, Wait) and not is_at_rest(rotation.step):
             yield f"key {name}: {rotation.step.message(until='')}"

@@ -20,7 +20,9 @@ def describe_mismatch(statuses: Collection[NodeStatus], *, is_party: bool) -> st
         members_by_hash.setdefault(member.other_genesis_hash, set()).add(member.node_id)
     if not members_by_hash:
         return ""
-    others = ", ".join(f"{found} at {listing(sorted(names))}" for found, names in sorted(members_by_hash.items()))
+    others = ", ".join(
+        f"{genesis_hash} at {listing(sorted(names))}" for genesis_hash, names in sorted(members_by_hash.items())
+    )
     own = listing(sorted({status.genesis_hash for status in statuses}))
     cause = f"validators with different genesis hashes refuse each other: {own} here, but {others}"
     if not is_party:

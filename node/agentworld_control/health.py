@@ -18,7 +18,7 @@ from agentworld_control.conditions import FALSE, TRUE, Condition, StoredConditio
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CLOCKS_DIFFER
 
-_EXPECTED = {
+_HEALTHY_STATUS = {
     reasons.READY: TRUE,
     reasons.INITIALIZED: TRUE,
     reasons.PROGRESSING: FALSE,
@@ -39,11 +39,11 @@ def is_expected(condition: Mapping[str, Any]) -> bool:
     """Return whether a stored condition of a World is healthy and needs no attention from the user."""
     status = str(condition["status"])
     # With these reasons Progressing is False, as in a healthy World, although the user has to act.
-    waits = condition.get("reason") in (reasons.ROLLOUT_PENDING, reasons.PROPOSAL_OPEN, reasons.SIGNATURES_MISSING)
-    return _EXPECTED.get(str(condition["type"]), status) == status and not waits
+    needs_user = condition.get("reason") in (reasons.ROLLOUT_PENDING, reasons.PROPOSAL_OPEN, reasons.SIGNATURES_MISSING)
+    return _HEALTHY_STATUS.get(str(condition["type"]), status) == status and not needs_user
 
 
-_OBSERVED = (
+_NODE_DEPENDENT_TYPES = (
     reasons.READY,
     reasons.QUORUM_AVAILABLE,
     reasons.MOVING,
@@ -61,11 +61,11 @@ def mark_unobserved(before: StoredConditions, reason: str) -> list[Condition]:
     This is for a reconcile that cannot poll the nodes. Conditions that report a fault are not returned, so the fault
     stays visible.
     """
-    healthy = [kind for kind in _OBSERVED if before.get(kind, {}).get("status") == TRUE]
+    healthy = [kind for kind in _NODE_DEPENDENT_TYPES if before.get(kind, {}).get("status") == TRUE]
     return [unknown(kind, reason, "the nodes are not checked until the cause in Degraded is fixed") for kind in healthy]
 
 
-_NEED_A_PERSON = (
+_ESCALATED_REASONS = (
     reasons.INVALID_SPEC,
     reasons.REVOCATION_REFUSED,
     reasons.KEY_REFUSED,
@@ -75,7 +75,7 @@ _NEED_A_PERSON = (
 """The reasons of other conditions that also make a world Degraded because the user has to act, most urgent first."""
 
 
-_LATER = (
+_DEGRADED_ORDER = (
     reasons.INVALID_KEY,
     reasons.REMOVAL_REFUSED,
     reasons.CHANGE_REFUSED,
@@ -97,15 +97,15 @@ _LATER = (
 """The order of reasons within Degraded, most urgent first. Unlisted reasons rank before all of these."""
 
 
-def _pressing(found: Condition) -> int:
+def _degraded_rank(finding: Condition) -> int:
     """Return the sort key of a Degraded finding, which is lowest for the most urgent one.
 
     An invalid spec comes first, because it may be the cause of all other faults.
     """
-    if found.reason == reasons.INVALID_SPEC:
+    if finding.reason == reasons.INVALID_SPEC:
         return -1
-    if found.reason in _LATER:
-        return _LATER.index(found.reason) + 1
+    if finding.reason in _DEGRADED_ORDER:
+        return _DEGRADED_ORDER.index(finding.reason) + 1
     return 0
 
 
@@ -154,7 +154,7 @@ def _escalate_to_degraded(world: ObservedWorld, findings: Sequence[Condition]) -
     if world.topology.party and world.genesis is not None:
         # In a shared world any party may propose a change and no other party has to sign it, so this is not a fault.
         first_messages.pop(reasons.SIGNATURES_MISSING, "")
-    escalated = [reason for reason in _NEED_A_PERSON if reason in first_messages]
+    escalated = [reason for reason in _ESCALATED_REASONS if reason in first_messages]
     return [true(reasons.DEGRADED, reason, first_messages[reason]) for reason in escalated]
 
 
@@ -166,16 +166,18 @@ def merge_findings(found: Sequence[Condition]) -> list[Condition]:
     sees them first in ``kubectl describe``.
     """
     result = []
-    for kind, status in _EXPECTED.items():
-        items = [item for item in found if item.type == kind]
+    for kind, status in _HEALTHY_STATUS.items():
+        candidates = [item for item in found if item.type == kind]
         if kind == reasons.DEGRADED:
-            items.sort(key=_pressing)
+            candidates.sort(key=_degraded_rank)
         else:
-            items.sort(key=lambda item: item.reason == reasons.PROPOSAL_OPEN)  # it must not hide a blocked rollout
-        first, *others = items or [Condition(type=kind, status=status, reason=reasons.AS_EXPECTED)]
+            candidates.sort(key=lambda item: item.reason == reasons.PROPOSAL_OPEN)  # it must not hide a blocked rollout
+        first, *others = candidates or [Condition(type=kind, status=status, reason=reasons.AS_EXPECTED)]
         if kind == reasons.DEGRADED:
             # Omit NodesNotReady, which is only a consequence of the other faults.
-            also = [f"{item.reason}: {item.message}" for item in others if item.reason != reasons.NODES_NOT_READY]
-            first = dataclasses.replace(first, message=". Also ".join([first.message, *also]))
+            other_messages = [
+                f"{item.reason}: {item.message}" for item in others if item.reason != reasons.NODES_NOT_READY
+            ]
+            first = dataclasses.replace(first, message=". Also ".join([first.message, *other_messages]))
         result.append(first)
-    return sorted(result, key=lambda item: (item.status == _EXPECTED[item.type], item.type != reasons.DEGRADED))
+    return sorted(result, key=lambda item: (item.status == _HEALTHY_STATUS[item.type], item.type != reasons.DEGRADED))

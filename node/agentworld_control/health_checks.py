@@ -38,7 +38,7 @@ STALLED_MS = 300_000
 """The time without progress after which a wait is reported, such as the wait for a node to confirm a revocation."""
 
 
-_HAD_QUORUM = (
+_HAD_QUORUM_REASONS = (
     reasons.AS_EXPECTED,
     reasons.RESTARTING,
     reasons.QUORUM_LOST,
@@ -65,428 +65,466 @@ def check_manifests(topology: Topology, genesis: Genesis | None) -> Iterator[Con
         yield true(reasons.PAUSED, reasons.PAUSED, "nothing is changed until spec.paused is false; the nodes run on")
     if topology.warnings:
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, _joined(topology.warnings))
-    fixed = without_effect(world, genesis.parameters) if genesis else []
+    fixed_by_genesis = without_effect(world, genesis.parameters) if genesis else []
     if genesis and not topology.party:
         if fixed_modules(world.spec.genesis, genesis.modules):
-            fixed.append("spec.genesis.modules")
+            fixed_by_genesis.append("spec.genesis.modules")
         has_initial_state = bool(split_modules(genesis.modules)[1])
         if bool(world.spec.genesis.state) != has_initial_state:
-            fixed.append("spec.genesis.state")
-    paths = not_effective(world)
-    paths += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
+            fixed_by_genesis.append("spec.genesis.state")
+    ineffective = not_effective(world)
+    ineffective += [f"Validator {item.name} {path}" for item in topology.validators for path in not_effective(item)]
     overruled = listing(topology.overruled, limit=20)
-    says = []
-    if _STATE_LIMIT_FIELD in fixed:
-        fixed.remove(_STATE_LIMIT_FIELD)
-        says.append(f"{_STATE_LIMIT_FIELD} applies only to a new world, use `agentworld proposal state-limit`")
-    if fixed:
-        says.append(f"fixed by the genesis, make another World to change them: {listing(fixed, limit=20)}")
-    if paths:
-        says.append(f"accepted, but without effect yet: {listing(paths, limit=20)}")
+    messages = []
+    if _STATE_LIMIT_FIELD in fixed_by_genesis:
+        fixed_by_genesis.remove(_STATE_LIMIT_FIELD)
+        messages.append(f"{_STATE_LIMIT_FIELD} applies only to a new world, use `agentworld proposal state-limit`")
+    if fixed_by_genesis:
+        messages.append(
+            f"fixed by the genesis, make another World to change them: {listing(fixed_by_genesis, limit=20)}"
+        )
+    if ineffective:
+        messages.append(f"accepted, but without effect yet: {listing(ineffective, limit=20)}")
     if topology.overruled:
-        says.append(f"spec.validators.template of the World says otherwise: {overruled}")
-    if says:
-        yield false(reasons.FIELDS_EFFECTIVE, reasons.NOT_YET_EFFECTIVE, f"{_joined(says)}. Remove what has no effect")
+        messages.append(f"spec.validators.template of the World says otherwise: {overruled}")
+    if messages:
+        yield false(
+            reasons.FIELDS_EFFECTIVE, reasons.NOT_YET_EFFECTIVE, f"{_joined(messages)}. Remove what has no effect"
+        )
 
 
-def check_genesis(now: ObservedWorld, found: Sequence[Condition]) -> Iterator[Condition]:
+def check_genesis(observed: ObservedWorld, findings: Sequence[Condition]) -> Iterator[Condition]:
     """Yield Initialized as True if the genesis exists, or otherwise the reason why it does not exist yet.
 
     Nothing else can proceed without a genesis, so that reason is reported in Initialized, Ready and Progressing. It is
     taken from the first Initialized or Degraded finding in ``findings``, and defaults to Starting.
     """
-    if now.genesis_hash:
-        yield true(reasons.INITIALIZED, message=f"genesis {now.genesis_hash}")
+    if observed.genesis_hash:
+        yield true(reasons.INITIALIZED, message=f"genesis {observed.genesis_hash}")
         return
-    busy = true(reasons.PROGRESSING, reasons.STARTING, "keys and genesis are being made")
-    why = next((item for item in found if item.type in (reasons.INITIALIZED, reasons.DEGRADED)), busy)
-    yield from (false(kind, why.reason, why.message) for kind in (reasons.READY, reasons.INITIALIZED))
-    is_busy = why.reason == reasons.STARTING
-    yield dataclasses.replace(why, type=reasons.PROGRESSING, status=TRUE if is_busy else FALSE)
+    starting = true(reasons.PROGRESSING, reasons.STARTING, "keys and genesis are being made")
+    cause = next((item for item in findings if item.type in (reasons.INITIALIZED, reasons.DEGRADED)), starting)
+    yield from (false(kind, cause.reason, cause.message) for kind in (reasons.READY, reasons.INITIALIZED))
+    is_starting = cause.reason == reasons.STARTING
+    yield dataclasses.replace(cause, type=reasons.PROGRESSING, status=TRUE if is_starting else FALSE)
 
 
-def find_faults(now: ObservedWorld) -> Iterator[tuple[str, str]]:
+def find_faults(observed: ObservedWorld) -> Iterator[tuple[str, str]]:
     """Yield the reason and message of each fault that makes the world Degraded.
 
     The faults are a genesis mismatch, lost blocks, invalid keys, a postponed beat (timer event), a nearly full state, a
     refused change of members, and a validator that has signed conflicting votes.
     """
-    if mismatch := describe_mismatch(now.statuses.values(), is_party=bool(now.topology.party)):
+    if mismatch := describe_mismatch(observed.statuses.values(), is_party=bool(observed.topology.party)):
         yield reasons.GENESIS_MISMATCH, mismatch
-    if lost := _lost_blocks(now):
+    if lost := _describe_lost_blocks(observed):
         yield reasons.BLOCKS_LOST, lost
-    problems = [f"{name}: {problem}" for name, problem in sorted(now.wrong_keys.items())]
-    problems += [f"{name}: {problem}" for name, item in sorted(now.statuses.items()) for problem in item.key_problems]
+    problems = [f"{name}: {problem}" for name, problem in sorted(observed.wrong_keys.items())]
+    problems += [
+        f"{name}: {problem}" for name, item in sorted(observed.statuses.items()) for problem in item.key_problems
+    ]
     if problems:
         yield reasons.INVALID_KEY, _joined(problems)
-    if beat_problems := sorted({item.beat_problem for item in now.statuses.values() if item.beat_problem}):
+    if beat_problems := sorted({item.beat_problem for item in observed.statuses.values() if item.beat_problem}):
         yield reasons.BEAT_POSTPONED, f"{beat_problems[0]}. World time stands still, but actions are committed"
-    newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
+    newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=None)
     if newest is not None and (warning := size_warning(newest.state_bytes, newest.state_limit_bytes)):
         yield reasons.STATE_NEARLY_FULL, warning
-    if now.refusal is not None and now.refusal.reason != OLDER_NODES:
-        says = f"{listing(now.refusal.names)} {now.refusal.what}: {now.refusal.message}"
-        reason = reasons.REMOVAL_REFUSED if now.refusal.is_removal else reasons.CHANGE_REFUSED
-        if _goes_on_without(now, now.refusal):
-            says += f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
-        yield reason, says
-    members = now.directory.members if now.directory is not None else ()
+    if observed.refusal is not None and observed.refusal.reason != OLDER_NODES:
+        message = f"{listing(observed.refusal.names)} {observed.refusal.what}: {observed.refusal.message}"
+        reason = reasons.REMOVAL_REFUSED if observed.refusal.is_removal else reasons.CHANGE_REFUSED
+        if _can_continue_without(observed, observed.refusal):
+            message += f'. To have it done anyway, annotate the World, or all who leave, with {FORCE_REMOVE}: "true"'
+        yield reason, message
+    members = observed.directory.members if observed.directory is not None else ()
     # Evidence is kept forever, so report it only while the directory still trusts the key. After that it is harmless.
-    counting = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
-    for validator, party, key_id in counting:
-        if (validator, key_id) in now.double_votes:
-            says = f"{validator} has signed two different votes with the key {key_id}, which still counts"
+    trusted_keys = [(member.member_id, party_of(member), key.key_id) for member in members for key in member.keys]
+    for validator, party, key_id in trusted_keys:
+        if (validator, key_id) in observed.double_votes:
+            message = f"{validator} has signed two different votes with the key {key_id}, which still counts"
             remedy = "revoke it (spec.revoked of its MembershipKey) and find out who else holds it"
-            if validator in now.membership.elsewhere:
+            if validator in observed.membership.elsewhere:
                 remove = f"agentworld governance prepare remove {party or validator}"
                 remedy = f"have those who run it revoke it, or throw them out: `{remove}`"
-            yield reasons.EQUIVOCATION, f"{says}: {remedy}; `agentworld evidence list` shows the proof"
+            yield reasons.EQUIVOCATION, f"{message}: {remedy}; `agentworld evidence list` shows the proof"
 
 
-def _goes_on_without(now: ObservedWorld, refusal: RefusedChange) -> bool:
+def _can_continue_without(observed: ObservedWorld, refusal: RefusedChange) -> bool:
     """Return whether it is safe to force a removal that was refused because too many members would leave at once.
 
     It is safe if the remaining members form a quorum that can vote now, and one of them stores all blocks.
     """
-    if now.directory is None or refusal.reason != TOO_MANY_LEAVING:
+    if observed.directory is None or refusal.reason != TOO_MANY_LEAVING:
         return False
-    staying = tuple(member for member in now.directory.members if member.member_id not in refusal.names)
-    answers = [now.statuses[node.name] for node in now.topology.members if node.name in now.statuses]
-    return have_all(dataclasses.replace(now.directory, members=staying), answers)
+    staying = tuple(member for member in observed.directory.members if member.member_id not in refusal.names)
+    statuses = [observed.statuses[node.name] for node in observed.topology.members if node.name in observed.statuses]
+    return have_all(dataclasses.replace(observed.directory, members=staying), statuses)
 
 
-def find_unavailable_validators(now: ObservedWorld, before: StoredConditions) -> Iterator[tuple[str, str]]:
+def find_unavailable_validators(observed: ObservedWorld, before: StoredConditions) -> Iterator[tuple[str, str]]:
     """Yield a NodesNotReady fault that names the local validators that cannot vote, if there are any.
 
     Nothing is reported before the world has had its first quorum. A planned restart is not a fault, but it does not
     clear a fault that is already reported.
     """
-    has_run = before.get(reasons.QUORUM_AVAILABLE, {}).get("reason") in _HAD_QUORUM
+    had_quorum = before.get(reasons.QUORUM_AVAILABLE, {}).get("reason") in _HAD_QUORUM_REASONS
     # While no node responds, the directory is unknown, so every validator is assumed to be a member.
-    members = [node for node in now.topology.members if now.directory is None or now.is_member(node)]
-    available = now.available
-    away = [node for node in members if node.node_id not in available and not now.is_suspended(node)]
+    members = [node for node in observed.topology.members if observed.directory is None or observed.is_member(node)]
+    available = observed.available
+    unavailable = [node for node in members if node.node_id not in available and not observed.is_suspended(node)]
     was_reported = before.get(reasons.DEGRADED, {}).get("reason") == reasons.NODES_NOT_READY
-    is_fault = was_reported or any(not now.is_away_by_plan(node.name) for node in away)
-    if has_run and away and is_fault:
-        names = [node.name if node.name in now.statuses else now.describe_silent(node) for node in away]
+    is_fault = was_reported or any(not observed.is_away_by_plan(node.name) for node in unavailable)
+    if had_quorum and unavailable and is_fault:
+        names = [
+            node.name if node.name in observed.statuses else observed.describe_silent(node) for node in unavailable
+        ]
         yield reasons.NODES_NOT_READY, f"cannot vote now: {listing(names)}. The status of each Validator says why"
 
 
-def check_quorum(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+def check_quorum(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     """Yield QuorumAvailable as False if the world cannot commit blocks, with the cause and the missing validators."""
     kind = reasons.QUORUM_AVAILABLE
-    if now.topology.world.spec.hibernated:
+    if observed.topology.world.spec.hibernated:
         yield _hibernated(kind)
         return
-    reason = _why_no_quorum(now, str(before.get(kind, {}).get("reason")))
-    if now.directory is None:
+    reason = _no_quorum_reason(observed, str(before.get(kind, {}).get("reason")))
+    if observed.directory is None:
         yield false(kind, reason, f"no node answers; {_SEE_VALIDATORS}")
         return
-    if lost := _lost_blocks(now):
+    if lost := _describe_lost_blocks(observed):
         yield false(kind, reasons.BLOCKS_LOST, lost)
         return
-    able = now.available
-    weight = sum(member.weight for member in now.directory.members if member.member_id in able)
-    needed, total = quorum_weight(now.directory), total_weight(now.directory)
+    available = observed.available
+    weight = sum(member.weight for member in observed.directory.members if member.member_id in available)
+    needed, total = quorum_weight(observed.directory), total_weight(observed.directory)
     if weight < needed:
-        answering = [status.node_id for status in now.statuses.values()]
-        others = [item for status in now.statuses.values() for item in status.members if item.connected]
-        answering += [item.node_id for item in others if item.node_id in now.membership.elsewhere]
-        unable = [member.member_id for member in now.directory.members if member.member_id not in able]
-        away = [name for name in unable if name not in answering]
+        answering = [status.node_id for status in observed.statuses.values()]
+        connected = [item for status in observed.statuses.values() for item in status.members if item.connected]
+        answering += [item.node_id for item in connected if item.node_id in observed.membership.elsewhere]
+        unavailable = [member.member_id for member in observed.directory.members if member.member_id not in available]
+        away = [name for name in unavailable if name not in answering]
         # A reachable validator may only be waiting for the missing ones, so the message lists it separately.
-        parts = {"away": away, "not able to yet": [name for name in unable if name not in away]}
-        who = "; ".join(f"{what}: {listing(names)}" for what, names in parts.items() if names)
-        says = f"{weight} of {total} votes can be given and {needed} are needed; {who}"
-        yield false(kind, reason, f"{says}. No block is committed until they do; {_loss(now)}")
+        parts = {"away": away, "not able to yet": [name for name in unavailable if name not in away]}
+        details = "; ".join(f"{label}: {listing(names)}" for label, names in parts.items() if names)
+        message = f"{weight} of {total} votes can be given and {needed} are needed; {details}"
+        yield false(kind, reason, f"{message}. No block is committed until they do; {_describe_lost_keys(observed)}")
 
 
-def check_remote_members(now: ObservedWorld) -> Iterator[Condition]:
+def check_remote_members(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield FaultTolerant as False if members that other parties run are unavailable, or pose a risk to the world.
 
     The risks, such as one party that can stop the world alone, follow from the membership directory. The status of
     remote nodes is not known here.
     """
-    if now.membership.in_force is None:
+    if observed.membership.in_force is None:
         return
-    if away := now.others_away:
-        says = f"others run these members, which are away or behind: {listing(away)}. Ask them to bring them back"
-        yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, says)
-    if found := _joined(risks(now.membership.in_force)):
-        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, found)
+    if away := observed.others_away:
+        message = f"others run these members, which are away or behind: {listing(away)}. Ask them to bring them back"
+        yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, message)
+    if risk_message := _joined(risks(observed.membership.in_force)):
+        yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, risk_message)
 
 
-def check_fault_tolerance(now: ObservedWorld, quorum: Sequence[Condition]) -> Iterator[Condition]:
+def check_fault_tolerance(observed: ObservedWorld, quorum: Sequence[Condition]) -> Iterator[Condition]:
     """Yield FaultTolerant as False if there is no quorum, or if validators are down and one more failure would end it.
 
     ``quorum`` are the findings of ``check_quorum``. A validator in a planned restart counts as available.
     """
-    if now.directory is None or now.topology.world.spec.hibernated:
+    if observed.directory is None or observed.topology.world.spec.hibernated:
         return
     if quorum:
         yield dataclasses.replace(quorum[0], type=reasons.FAULT_TOLERANT)
         return
-    restarting = [node.node_id for node in now.validators if node.name in now.restarting and not now.is_suspended(node)]
-    counted = {*now.present, *restarting}
-    away = [member.member_id for member in now.directory.members if member.member_id not in counted]
-    weights = [member.weight for member in now.directory.members if member.member_id in counted]
-    if away and sum(weights) - max(weights, default=0) < quorum_weight(now.directory):
+    restarting = [
+        node.node_id
+        for node in observed.validators
+        if node.name in observed.restarting and not observed.is_suspended(node)
+    ]
+    counted = {*observed.present, *restarting}
+    away = [member.member_id for member in observed.directory.members if member.member_id not in counted]
+    weights = [member.weight for member in observed.directory.members if member.member_id in counted]
+    if away and sum(weights) - max(weights, default=0) < quorum_weight(observed.directory):
         message = f"without {listing(away)}, the world stops if one more validator fails"
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, message)
 
 
-def check_clocks(now: ObservedWorld) -> Iterator[Condition]:
+def check_clocks(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield findings for the nodes whose clocks are skewed.
 
     A skewed local node makes the World Degraded. A skewed node of another party only sets FaultTolerant to False,
     because this World's administrator cannot fix it.
     """
     skews: dict[str, clock_skew.ClockSkew] = {}
-    for _, status in sorted(now.statuses.items()):
+    for _, status in sorted(observed.statuses.items()):
         for skew in status.clock_skews:
             if skew.node_id not in skews or skew.node_id == status.node_id:
                 skews[skew.node_id] = skew
-    elsewhere = now.membership.elsewhere
-    own = [now.describe_own_skew(skew) for name, skew in sorted(skews.items()) if name not in elsewhere]
-    others = [skew.describe() for name, skew in sorted(skews.items()) if name in elsewhere]
-    if own:
-        yield true(reasons.DEGRADED, CLOCKS_DIFFER, _joined([*dict.fromkeys(own), clock_skew.REMEDY]))
-    if others:
-        yield false(reasons.FAULT_TOLERANT, CLOCKS_DIFFER, _joined([*others, clock_skew.REMEDY]))
+    remote_members = observed.membership.elsewhere
+    local_messages = [
+        observed.describe_own_skew(skew) for name, skew in sorted(skews.items()) if name not in remote_members
+    ]
+    remote_messages = [skew.describe() for name, skew in sorted(skews.items()) if name in remote_members]
+    if local_messages:
+        yield true(reasons.DEGRADED, CLOCKS_DIFFER, _joined([*dict.fromkeys(local_messages), clock_skew.REMEDY]))
+    if remote_messages:
+        yield false(reasons.FAULT_TOLERANT, CLOCKS_DIFFER, _joined([*remote_messages, clock_skew.REMEDY]))
 
 
-def check_proposals(now: ObservedWorld) -> Iterator[Condition]:
+def check_proposals(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield a finding that lists the open governance proposals of a shared world, each with its next step.
 
     This is the only notification of a proposal that a party gets.
     """
-    newest = max(now.statuses.values(), key=lambda status: status.head.height, default=None)
-    if not now.topology.party or newest is None or now.directory is None:
+    newest = max(observed.statuses.values(), key=lambda status: status.head.height, default=None)
+    if not observed.topology.party or newest is None or observed.directory is None:
         return
-    party_of_key = key_names(now.directory)
-    governing = {key.key_id: party_of_key.get(key.key_id, key.key_id) for key in usable_governance(now.directory)}
+    party_of_key = key_names(observed.directory)
+    governing = {key.key_id: party_of_key.get(key.key_id, key.key_id) for key in usable_governance(observed.directory)}
     sentences = []
     for proposal in newest.open_proposals:
         number = proposal.number
         missing = sorted(party for key_id, party in governing.items() if key_id not in proposal.key_ids)
         if proposal.state == PROPOSED:
-            step = f"has not been shadowed. Next: `{now.how_to_govern('shadow', number)}`"
+            step = f"has not been shadowed. Next: `{observed.how_to_govern('shadow', number)}`"
         elif proposal.state == APPROVED:
-            step = f"is approved. Next: `{now.how_to_govern('apply', number)}`"
-        elif now.topology.party in missing:
-            commands = f"`agentworld proposal show {number}`, then `{now.how_to_govern('approve', number)}`"
+            step = f"is approved. Next: `{observed.how_to_govern('apply', number)}`"
+        elif observed.topology.party in missing:
+            commands = f"`agentworld proposal show {number}`, then `{observed.how_to_govern('approve', number)}`"
             step = f"waits for the approval of this party. Next: {commands}"
         else:
-            needed = max(1, now.directory.governance_threshold - (len(governing) - len(missing)))
+            needed = max(1, observed.directory.governance_threshold - (len(governing) - len(missing)))
             step = f"waits for the approval of {needed} of {listing(missing)}. This party has signed it"
         sentences.append(f"proposal {number} {step}")
-    if sentences and now.topology.party in governing.values():
+    if sentences and observed.topology.party in governing.values():
         yield false(reasons.PROGRESSING, reasons.PROPOSAL_OPEN, _joined(sentences))
 
 
-def check_reachability(now: ObservedWorld) -> Iterator[Condition]:
+def check_reachability(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield Unknown for the revocation, alert and fault tolerance conditions if no validator responds.
 
     These conditions would otherwise be True merely because no validator reports a fault.
     """
-    if any(node.name in now.statuses for node in now.validators) and now.directory is not None:
+    if any(node.name in observed.statuses for node in observed.validators) and observed.directory is not None:
         return
     for kind in (reasons.REVOCATIONS_CONVERGED, reasons.ALERTS_DELIVERED, reasons.FAULT_TOLERANT):
-        if now.topology.world.spec.hibernated:
+        if observed.topology.world.spec.hibernated:
             yield dataclasses.replace(_hibernated(kind), status=reasons.UNKNOWN)
         else:
             yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
 
 
-def _why_no_quorum(now: ObservedWorld, before: str) -> str:
+def _no_quorum_reason(observed: ObservedWorld, previous_reason: str) -> str:
     """Return the reason to report for a missing quorum: Starting, Restarting or QuorumLost.
 
     ``previous_reason`` is the last written reason of QuorumAvailable. A world with few validators loses its quorum
     during every planned restart, which is reported as Restarting.
     """
-    if before not in _HAD_QUORUM:
+    if previous_reason not in _HAD_QUORUM_REASONS:
         return reasons.STARTING
-    away = [node.name for node in now.topology.members if not (now.can_vote(node) or now.is_suspended(node))]
-    away += [name for name in now.others_away if name not in now.available]
-    is_planned = before in (reasons.AS_EXPECTED, reasons.RESTARTING) and all(map(now.is_away_by_plan, away))
+    away = [
+        node.name for node in observed.topology.members if not (observed.can_vote(node) or observed.is_suspended(node))
+    ]
+    away += [name for name in observed.others_away if name not in observed.available]
+    is_planned = previous_reason in (reasons.AS_EXPECTED, reasons.RESTARTING) and all(
+        map(observed.is_away_by_plan, away)
+    )
     return reasons.RESTARTING if is_planned else reasons.QUORUM_LOST
 
 
-def _loss(now: ObservedWorld) -> str:
+def _describe_lost_keys(observed: ObservedWorld) -> str:
     """Return the part of a stalled world's message that says which keys to restore, or that nothing is lost.
 
     A stall itself loses no data. But if the keys of the missing validators are lost, it lasts until they are restored.
     """
-    names = [node.name for node in now.validators if node.key in now.membership.lost and not now.can_vote(node)]
+    names = [
+        node.name
+        for node in observed.validators
+        if node.key in observed.membership.lost and not observed.can_vote(node)
+    ]
     return f"restore the lost keys of {listing(names)} as {reasons.INVALID_KEY} says" if names else "nothing is lost"
 
 
-def _lost_blocks(now: ObservedWorld) -> str:
+def _describe_lost_blocks(observed: ObservedWorld) -> str:
     """Return a message with recovery steps if the nodes have lost blocks that the world is known to have committed.
 
     Return an empty string if a node still has these blocks, or if too few nodes respond to tell.
     """
-    left = max((status.head.height for status in now.statuses.values()), default=0)
-    if left >= now.reached or now.directory is None:
+    best_height = max((status.head.height for status in observed.statuses.values()), default=0)
+    if best_height >= observed.reached or observed.directory is None:
         return ""
-    answering = [status.node_id for status in now.statuses.values()]
-    short = [member for member in now.directory.members if member.member_id in answering]
-    if not is_quorum(now.directory, answering):
+    answering = [status.node_id for status in observed.statuses.values()]
+    responding_members = [member for member in observed.directory.members if member.member_id in answering]
+    if not is_quorum(observed.directory, answering):
         return ""  # these nodes cannot commit blocks, and the others may only be starting
-    which = f"the blocks from {left + 1} to {now.reached}" if left else f"their blocks, up to {now.reached} at least"
-    says = f"have lost {which}; they wait, and do not make others in their place"
-    if any(status.regaining for status in now.statuses.values()):
-        return f"all nodes {says}. The blocks come back from the bucket, up to {left} so far: there is nothing to do"
-    away = [node.name for node in now.validators if node.name not in now.statuses]
+    lost_range = (
+        f"the blocks from {best_height + 1} to {observed.reached}"
+        if best_height
+        else f"their blocks, up to {observed.reached} at least"
+    )
+    message = f"have lost {lost_range}; they wait, and do not make others in their place"
+    if any(status.regaining for status in observed.statuses.values()):
+        return f"all nodes {message}. The blocks come back from the bucket, up to {best_height} so far: there is nothing to do"
+    away = [node.name for node in observed.validators if node.name not in observed.statuses]
     if away:
-        affected = listing([member.member_id for member in short])
-        steps = [f"Bring back {listing(away)}, which may have them", f"else {now.how_to_restore()}"]
+        affected = listing([member.member_id for member in responding_members])
+        steps = [f"Bring back {listing(away)}, which may have them", f"else {observed.how_to_restore()}"]
     else:
         affected = "all nodes"
-        steps = [f"To go on, {now.how_to_restore()}"]
-        if left:
-            steps.append(f"or go on from block {left} without what was committed after it: {now.how_to_continue(left)}")
-    return f"{affected} {says}. {'; '.join(steps)}"
+        steps = [f"To go on, {observed.how_to_restore()}"]
+        if best_height:
+            steps.append(
+                f"or go on from block {best_height} without what was committed after it: {observed.how_to_continue(best_height)}"
+            )
+    return f"{affected} {message}. {'; '.join(steps)}"
 
 
-def check_ready(now: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
+def check_ready(observed: ObservedWorld, quorum: Iterable[Condition]) -> Iterator[Condition]:
     """Yield Ready as False if clients cannot use the world, because it has no quorum or no gateway is ready.
 
     ``quorum`` are the findings of ``check_quorum``.
     """
     yield from (dataclasses.replace(item, type=reasons.READY) for item in quorum)
-    if now.topology.world.spec.gateway.replicas and not now.serves_clients:
+    if observed.topology.world.spec.gateway.replicas and not observed.serves_clients:
         yield false(reasons.READY, reasons.STARTING, "no gateway is ready yet: clients cannot reach the world")
 
 
-def check_progressing(now: ObservedWorld) -> Iterator[Condition]:
+def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield a Progressing finding for each change of members, keys or nodes that is in progress.
 
     A change that waits for signatures is reported with the status False, because it cannot proceed by itself.
     """
     kind = reasons.PROGRESSING
-    pending = now.membership.pending
-    if now.unsigned:
-        yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, now.unsigned))
+    pending = observed.membership.pending
+    if observed.unsigned:
+        yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, observed.unsigned))
     if pending is not None:
-        yield true(kind, reasons.DIRECTORY_PENDING, _on_its_way(pending))
-    if now.refusal is not None and now.refusal.reason == OLDER_NODES:
-        yield true(kind, reasons.UPGRADE_PENDING, now.refusal.message)
-    leaving = [node.name for node in now.validators if node.leaving and now.is_member(node)]
-    if leaving and now.refusal is None:
+        yield true(kind, reasons.DIRECTORY_PENDING, _describe_pending_directory(pending))
+    if observed.refusal is not None and observed.refusal.reason == OLDER_NODES:
+        yield true(kind, reasons.UPGRADE_PENDING, observed.refusal.message)
+    leaving = [node.name for node in observed.validators if node.leaving and observed.is_member(node)]
+    if leaving and observed.refusal is None:
         yield true(kind, reasons.LEAVING, f"they leave the list of members, then their nodes stop: {listing(leaving)}")
-    joining = [node.name for node in now.topology.members if now.directory and not now.is_member(node)]
-    if now.directory and now.topology.party and now.topology.party not in parties(now.directory):
-        says = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
-        if any(key_id in now.membership.history.owners for key_id in now.membership.active.values()):
-            says = "the others have removed this party, which only follows the world. To come back, send one its card"
-        yield true(kind, reasons.NOT_ADMITTED, f"{says}, for `agentworld governance prepare admit`")
+    joining = [node.name for node in observed.topology.members if observed.directory and not observed.is_member(node)]
+    if observed.directory and observed.topology.party and observed.topology.party not in parties(observed.directory):
+        message = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
+        if any(key_id in observed.membership.history.owners for key_id in observed.membership.active.values()):
+            message = (
+                "the others have removed this party, which only follows the world. To come back, send one its card"
+            )
+        yield true(kind, reasons.NOT_ADMITTED, f"{message}, for `agentworld governance prepare admit`")
     elif joining:
         yield true(kind, reasons.JOINING, f"syncing before they vote: {listing(joining)}")
-    starting = [node.name for node in now.topology.members if not now.is_suspended(node) and not now.is_ready(node)]
+    starting = [
+        node.name
+        for node in observed.topology.members
+        if not observed.is_suspended(node) and not observed.is_ready(node)
+    ]
     if starting:
         yield true(kind, reasons.STARTING, f"not ready yet: {listing(starting)}")
-    rotations = now.membership.plan.rotations if now.membership.plan else {}
+    rotations = observed.membership.plan.rotations if observed.membership.plan else {}
     # Skip rotations that need no action, such as one that only waits for the end of its overlap period.
     rotating = [name for name, rotation in rotations.items() if not is_at_rest(rotation.step)]
     if rotating:
         yield true(kind, reasons.ROTATION, f"keys under way: {listing(rotating)}")
 
 
-def check_moving(now: ObservedWorld) -> Iterator[Condition]:
+def check_moving(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield Moving as False if the world is stalled or hibernated, or as Unknown if no validator can tell."""
     kind = reasons.MOVING
-    verdict = progress_of(now.statuses.values(), now.directory)
-    if now.topology.world.spec.hibernated:
+    progress = progress_of(observed.statuses.values(), observed.directory)
+    if observed.topology.world.spec.hibernated:
         yield _hibernated(kind)
-    elif verdict is None:
+    elif progress is None:
         yield unknown(kind, reasons.NODES_UNREACHABLE, f"no validator answers; {_SEE_VALIDATORS}")
-    elif verdict.stalled:
+    elif progress.stalled:
         # Report only stalls. Whether the world is idle or busy changes with every action, too often for a condition.
-        remedy = f"`{now.how_to_ask_for_votes()}` shows more; {_loss(now)}"
-        yield false(kind, verdict.state, f"{verdict.message}. {remedy}")
-    elif verdict.state in (reasons.STARTING, CATCHING_UP):
+        remedy = f"`{observed.how_to_ask_for_votes()}` shows more; {_describe_lost_keys(observed)}"
+        yield false(kind, progress.state, f"{progress.message}. {remedy}")
+    elif progress.state in (reasons.STARTING, CATCHING_UP):
         yield unknown(kind, reasons.STARTING, "no validator has caught up, so none knows whether a block is due")
 
 
-def check_directory(now: ObservedWorld) -> Iterator[Condition]:
+def check_directory(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield DirectoryConverged findings that explain why not all nodes use the latest membership directory."""
     kind = reasons.DIRECTORY_CONVERGED
-    pending = now.membership.pending
-    if now.directory is None:
+    pending = observed.membership.pending
+    if observed.directory is None:
         yield unknown(kind, reasons.NODES_UNREACHABLE, f"no node answers; {_SEE_VALIDATORS}")
         return
-    refused = now.membership.refused_directory
+    refused = observed.membership.refused_directory
     if refused is not None:
-        way = f"no node takes the next directory: {refused.node}" if refused.node else "no next directory can be signed"
-        yield false(kind, reasons.DIRECTORY_REFUSED, f"{way}: {refused.error}")
-    waiting = [draft for draft in now.unsigned if draft.document == pending]
+        problem = (
+            f"no node takes the next directory: {refused.node}" if refused.node else "no next directory can be signed"
+        )
+        yield false(kind, reasons.DIRECTORY_REFUSED, f"{problem}: {refused.error}")
+    waiting = [draft for draft in observed.unsigned if draft.document == pending]
     if waiting:
-        yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, waiting))
+        yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, waiting))
     if pending is not None:
-        yield false(kind, reasons.DIRECTORY_PENDING, _on_its_way(pending))
-    behind = now.behind_directory()
+        yield false(kind, reasons.DIRECTORY_PENDING, _describe_pending_directory(pending))
+    behind = observed.behind_directory()
     if behind:
-        says = f"the newest list of members (epoch {now.directory.epoch}) has not reached {listing(behind)} yet"
-        yield false(kind, reasons.NODES_PENDING, f"{says}; they fetch it by themselves")
+        message = f"the newest list of members (epoch {observed.directory.epoch}) has not reached {listing(behind)} yet"
+        yield false(kind, reasons.NODES_PENDING, f"{message}; they fetch it by themselves")
 
 
-def check_revocations(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+def check_revocations(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     """Yield RevocationsConverged findings that explain why a key revocation is not yet active on all nodes.
 
     Revoked key IDs that match no key of the world are reported too, but leave the condition True.
     """
     kind = reasons.REVOCATIONS_CONVERGED
-    plan = now.membership.revocations
+    plan = observed.membership.revocations
     if plan.refused:
-        says = _joined(f"key {key_id} is not revoked: {why}" for key_id, why in plan.refused.items())
-        yield false(kind, reasons.REVOCATION_REFUSED, says)
+        message = _joined(f"key {key_id} is not revoked: {error}" for key_id, error in plan.refused.items())
+        yield false(kind, reasons.REVOCATION_REFUSED, message)
     if plan.replace_first:
-        says = f"replaced before they are revoked, to keep the quorum: {listing(plan.replace_first)}"
-        yield false(kind, reasons.REPLACED_FIRST, says)
-    refusals = sorted((key_id, item.node, str(item.error)) for key_id, item in now.membership.refused_revocations)
+        message = f"replaced before they are revoked, to keep the quorum: {listing(plan.replace_first)}"
+        yield false(kind, reasons.REPLACED_FIRST, message)
+    refusals = sorted((key_id, item.node, str(item.error)) for key_id, item in observed.membership.refused_revocations)
     if refusals:
-        says = _joined(f"{node} refuses the revocation of {key_id}: {why}" for key_id, node, why in refusals)
-        yield false(kind, reasons.KEY_REFUSED, says)
-    waiting = [draft for draft in now.unsigned if isinstance(draft.document, Revocation)]
+        message = _joined(f"{node} refuses the revocation of {key_id}: {error}" for key_id, node, error in refusals)
+        yield false(kind, reasons.KEY_REFUSED, message)
+    waiting = [draft for draft in observed.unsigned if isinstance(draft.document, Revocation)]
     if waiting:
-        yield false(kind, reasons.SIGNATURES_MISSING, _unsigned(now, waiting))
+        yield false(kind, reasons.SIGNATURES_MISSING, _describe_drafts(observed, waiting))
     else:
-        yield from _unsigned_revocations(now)
-    found = now.differing()
-    differing = {name: f"{name} ({item.state} since {timestamp(item.since_ms)})" for name, item in found.items()}
-    pending = dict.fromkeys(name for key_id in now.membership.statements for name in now.unconfirmed(key_id))
+        yield from _check_unsigned_revocations(observed)
+    mismatches = observed.differing()
+    differing = {name: f"{name} ({item.state} since {timestamp(item.since_ms)})" for name, item in mismatches.items()}
+    pending = dict.fromkeys(name for key_id in observed.membership.statements for name in observed.unconfirmed(key_id))
     if pending:
         names = listing([differing.get(name, name) for name in pending])
-        says = f"not confirmed by {names}; they refuse the keys before they speak again"
-        known = before.get(kind, {})
-        since = parse_time(str(known.get("lastTransitionTime"))) if known.get("status") == FALSE else None
-        if since is not None and now.now_ms - since >= STALLED_MS:
-            yield false(kind, reasons.REVOCATION_STALLED, f"{says}. Bring these nodes back, or remove them")
+        message = f"not confirmed by {names}; they refuse the keys before they speak again"
+        previous = before.get(kind, {})
+        since = parse_time(str(previous.get("lastTransitionTime"))) if previous.get("status") == FALSE else None
+        if since is not None and observed.now_ms - since >= STALLED_MS:
+            yield false(kind, reasons.REVOCATION_STALLED, f"{message}. Bring these nodes back, or remove them")
         else:
-            yield false(kind, reasons.NODES_PENDING, says)
+            yield false(kind, reasons.NODES_PENDING, message)
     # Skip unresponsive nodes. Other conditions report them, and a revocation that they missed is reported above.
-    others = [differing[name] for name, item in found.items() if item.state != "silent"]
-    if others:
-        says = f"not the same keys are revoked at {listing(others)}"
+    diverged = [differing[name] for name, item in mismatches.items() if item.state != "silent"]
+    if diverged:
+        message = f"not the same keys are revoked at {listing(diverged)}"
         remedy = "They take over by themselves what they lack; if it lasts, read their logs"
-        yield false(kind, reasons.NODES_DIVERGED, f"{says}. {remedy}")
+        yield false(kind, reasons.NODES_DIVERGED, f"{message}. {remedy}")
     if plan.unknown:
         yield true(kind, reasons.UNKNOWN_KEY, describe_unknown_keys(plan.unknown))
 
 
-def _unsigned_revocations(now: ObservedWorld) -> Iterator[Condition]:
+def _check_unsigned_revocations(observed: ObservedWorld) -> Iterator[Condition]:
     """Yield a finding for the entries of ``spec.revoked`` that are not signed yet, and so have reached no node."""
-    plan, spec = now.membership.revocations, now.topology.world.spec
-    listed = [entry.key_id for entry in now.directory.revoked] if now.directory else []
-    handled = {*now.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
-    key_ids = [entry.key_id for key in now.topology.keys for entry in key.spec.revoked if entry.key_id not in handled]
+    plan, spec = observed.membership.revocations, observed.topology.world.spec
+    listed = [entry.key_id for entry in observed.directory.revoked] if observed.directory else []
+    handled = {*observed.membership.statements, *listed, *plan.refused, *plan.replace_first, *plan.unknown}
+    key_ids = [
+        entry.key_id for key in observed.topology.keys for entry in key.spec.revoked if entry.key_id not in handled
+    ]
     if not key_ids:
         return
     if spec.paused or spec.hibernated:
         cause = f"spec.{'paused' if spec.paused else 'hibernated'} is set"
-    elif now.membership.in_force is None:
+    elif observed.membership.in_force is None:
         cause = "no node is in sync"
     else:
         cause = "the revocation has not been signed; if this lasts, see Degraded"
@@ -496,25 +534,25 @@ def _unsigned_revocations(now: ObservedWorld) -> Iterator[Condition]:
 
 def describe_unknown_keys(key_ids: Sequence[str]) -> str:
     """Return the warning for key IDs in ``spec.revoked`` that match no key of the world."""
-    says = f"no key of this world has such an id, so it revokes nothing: {listing(key_ids)}"
-    return f"{says}. `agentworld keys list` shows the ids"
+    message = f"no key of this world has such an id, so it revokes nothing: {listing(key_ids)}"
+    return f"{message}. `agentworld keys list` shows the ids"
 
 
-def check_alerts(now: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
+def check_alerts(observed: ObservedWorld, before: StoredConditions) -> Iterator[Condition]:
     """Yield AlertsDelivered as False if a sink's secret is missing or alerts have become dead letters."""
-    if now.missing_secrets:
-        says = f"{_joined(now.missing_secrets)}. The alerts wait, and go out once it is there"
-        yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, says)
+    if observed.missing_secrets:
+        message = f"{_joined(observed.missing_secrets)}. The alerts wait, and go out once it is there"
+        yield false(reasons.ALERTS_DELIVERED, reasons.SINK_SECRET_MISSING, message)
     # Dead letters count as pending while they are redelivered. Keep the condition False until that has succeeded.
     was_growing = before.get(reasons.ALERTS_DELIVERED, {}).get("reason") == reasons.DEAD_LETTERS_GROWING
-    late = [name for name, (dead, pending) in now.dead_letters.items() if dead or (was_growing and pending)]
-    if late:
+    affected = [name for name, (dead, pending) in observed.dead_letters.items() if dead or (was_growing and pending)]
+    if affected:
         # Name the sinks but do not quote their errors, which may change with every retry and so change the condition.
-        refusing = sorted({name for item in now.statuses.values() for name in item.alerts.refusing})
-        why = f" to {listing(refusing)}" if refusing else ""
-        says = f"alerts of {listing(late)} could not be delivered{why}, and are kept as dead letters"
+        refusing = sorted({name for item in observed.statuses.values() for name in item.alerts.refusing})
+        to_sinks = f" to {listing(refusing)}" if refusing else ""
+        message = f"alerts of {listing(affected)} could not be delivered{to_sinks}, and are kept as dead letters"
         remedy = "`agentworld alerts list` and `dead-letters list` say why"
-        yield false(reasons.ALERTS_DELIVERED, reasons.DEAD_LETTERS_GROWING, f"{says}; {remedy}")
+        yield false(reasons.ALERTS_DELIVERED, reasons.DEAD_LETTERS_GROWING, f"{message}; {remedy}")
 
 
 # Message fragments that several checks share.
@@ -527,21 +565,21 @@ def _joined(parts: Iterable[object]) -> str:
 
 
 def _hibernated(kind: str) -> Condition:
-    says = "all nodes are stopped and their data is kept; set spec.hibernated to false to go on"
-    return false(kind, reasons.HIBERNATED, says)
+    message = "all nodes are stopped and their data is kept; set spec.hibernated to false to go on"
+    return false(kind, reasons.HIBERNATED, message)
 
 
-def _on_its_way(pending: Directory) -> str:
+def _describe_pending_directory(pending: Directory) -> str:
     return f"the next list of members (epoch {pending.epoch}: {pending.reason}) is signed, and in force in a few blocks"
 
 
-def _unsigned(now: ObservedWorld, drafts: Sequence[Draft]) -> str:
+def _describe_drafts(observed: ObservedWorld, drafts: Sequence[Draft]) -> str:
     """Return a message that lists the drafts that need signatures, the missing signers, and the command to sign."""
-    says = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
+    messages = [f"{draft.title} waits for signatures: {draft.missing()}" for draft in drafts]
     if not drafts[0].is_shared:  # every draft must be signed, and the command is too long to repeat
-        return f"{_joined(says)}. Next: {now.how_to_sign(drafts[0])}"
-    own = now.membership.active.values()
-    for at, draft in enumerate(drafts):
-        is_signed = any(item.key_id in own for item in draft.document.signatures)
-        says[at] += ". This party has signed it" if is_signed else f". Next: {now.how_to_sign(draft)}"
-    return _joined(says)
+        return f"{_joined(messages)}. Next: {observed.how_to_sign(drafts[0])}"
+    own_key_ids = observed.membership.active.values()
+    for index, draft in enumerate(drafts):
+        is_signed = any(item.key_id in own_key_ids for item in draft.document.signatures)
+        messages[index] += ". This party has signed it" if is_signed else f". Next: {observed.how_to_sign(draft)}"
+    return _joined(messages)

@@ -78,7 +78,7 @@ log = logging.getLogger(__name__)
 REFUSAL_BACKOFF_MS = 10_000
 """How long to wait before signing another directory after all nodes have permanently rejected one."""
 
-_NAME_TAKEN = (
+_PARTY_NAME_TAKEN_REMEDY = (
     "put a copy of it back, or have the others admit a new card with --replace. If this home never was the party"
     " {party}, that name is taken: choose another"
 )
@@ -198,12 +198,12 @@ async def reconcile_membership(
 class _MembershipReconciler:
     """A single membership reconcile. ``run`` performs the steps that the module docstring lists."""
 
-    def __init__(self, home: Backend, seen: Observation):
-        self._backend = home
-        self._observation = seen
-        self._topology = seen.topology
-        self._keys = {key.name: key for key in keys_in_use(seen.topology)}
-        self._validators = [node for node in seen.topology.nodes if node.kind == "validator"]
+    def __init__(self, backend: Backend, observation: Observation):
+        self._backend = backend
+        self._observation = observation
+        self._topology = observation.topology
+        self._keys = {key.name: key for key in keys_in_use(observation.topology)}
+        self._validators = [node for node in observation.topology.nodes if node.kind == "validator"]
         self._history = History()
         self._remote_members: list[str] = []
         self._reports = {
@@ -216,41 +216,41 @@ class _MembershipReconciler:
                 in_sync=status.in_sync,
                 rules=status.rules,
             )
-            for name, status in seen.statuses.items()
+            for name, status in observation.statuses.items()
         }
 
     async def run(self, before: MembershipResult, *, acting: bool) -> MembershipResult:
         """Perform the reconcile. If the active directory is unknown, only write the validators' key directories."""
         # Step 1: verify the chain of directories, and recover lost keys.
         signed = self._backend.signed()
-        proven = await self._fetch_active_directory(before)
-        behind = proven is not None and self._is_behind(proven)
-        current = None if behind else proven
+        verified = await self._fetch_active_directory(before)
+        behind = verified is not None and self._is_behind(verified)
+        current = None if behind else verified
         if current is not None:
             signed = replace(
                 signed, revocations=self._verify_stored_revocations(current, signed.revocations, before.statements)
             )
-        lost = tuple(item for item in before.wrong_keys if item[0] in before.lost)
+        key_errors = tuple(item for item in before.wrong_keys if item[0] in before.lost)
         if current is not None and acting:
-            lost = await self._recover_keys(current, signed.revocations)
-        found = MembershipResult(
-            directory=proven,
+            key_errors = await self._recover_keys(current, signed.revocations)
+        result = MembershipResult(
+            directory=verified,
             behind=behind,
             history=self._history,
             elsewhere=tuple(self._remote_members),
-            wrong_keys=lost,
-            lost=tuple(name for name, _ in lost),
+            wrong_keys=key_errors,
+            lost=tuple(name for name, _ in key_errors),
             active={name: self._active_key(name, current) for name in self._keys},
             peer_ids=self._peer_ids(current),
             statements=signed.revocations,
         )
         if current is not None:
-            return await self._reconcile_with_directory(current, found, before, signed, acting=acting)
-        found = replace(found, revocations=RevocationPlan(unknown=self._still_unknown(before)))
+            return await self._reconcile_with_directory(current, result, before, signed, acting=acting)
+        result = replace(result, revocations=RevocationPlan(unknown=self._still_unknown(before)))
         if acting and self._observation.genesis is not None:
             # A validator needs its key directory to start, which is before any node can report a membership directory.
-            return replace(found, active=await self._write_key_directories(found.active, ()))
-        return found
+            return replace(result, active=await self._write_key_directories(result.active, ()))
+        return result
 
     def _still_unknown(self, before: MembershipResult) -> tuple[str, ...]:
         """Return the entries of ``spec.revoked`` that matched no key when the directory was last known.
@@ -264,7 +264,7 @@ class _MembershipReconciler:
     async def _reconcile_with_directory(
         self,
         current: Directory,
-        found: MembershipResult,
+        result: MembershipResult,
         before: MembershipResult,
         signed: SignedDocuments,
         *,
@@ -274,11 +274,11 @@ class _MembershipReconciler:
         # Step 2: revoke keys.
         statements = {**signed.revocations, **await self._fetch_unknown_revocations(current, signed.revocations)}
         collector = self._create_collector(current, before, acting=acting)
-        others = await collector.of_others(statements)
-        complete = [draft.document for draft in others if not draft.lacks()]
+        external_drafts = await collector.of_others(statements)
+        complete = [draft.document for draft in external_drafts if not draft.lacks()]
         statements |= {item.key_id: item for item in complete if isinstance(item, Revocation)}
-        found = replace(
-            found,
+        result = replace(
+            result,
             statements=statements,
             revocations=plan_revocations(
                 self._topology.keys, current, statements, made=self._key_ids(), present=self._present_members(current)
@@ -287,25 +287,28 @@ class _MembershipReconciler:
             refused_until_ms=before.refused_until_ms,
         )
         if acting:
-            found = await self._revoke(current, found, signed, collector)
+            result = await self._revoke(current, result, signed, collector)
         else:
-            found = replace(found, unsigned=before.unsigned)
+            result = replace(result, unsigned=before.unsigned)
         # Step 3: plan. Drop the stored next directory if it is outdated, or trusts a key that has since been revoked.
-        revoked = [item.key_id for item in _revoked(current, found.statements)]
+        revoked = [item.key_id for item in _all_revoked_keys(current, result.statements)]
         if signed.directory is not None and may_follow(current, signed.directory, revoked):
-            found = replace(found, pending=collector.signed_since(signed.directory, found.statements))
-        if found.pending is None:
-            found = replace(found, pending=next((item for item in complete if isinstance(item, Directory)), None))
-        plan = plan_membership(self._plan_inputs(current, found))
-        found = replace(found, plan=plan)
+            result = replace(result, pending=collector.signed_since(signed.directory, result.statements))
+        if result.pending is None:
+            result = replace(result, pending=next((item for item in complete if isinstance(item, Directory)), None))
+        plan = plan_membership(self._plan_inputs(current, result))
+        result = replace(result, plan=plan)
         # Steps 4 to 6: change keys, publish the next directory, and write the key directories.
         if not acting:
-            return found
-        found = await self._apply_plan(current, found, plan, collector)
-        mine = [draft.file_name for draft in found.unsigned]
-        waiting = (*found.unsigned, *(draft for draft in others if draft.lacks() and draft.file_name not in mine))
-        await collector.keep(waiting, found.statements)
-        return replace(found, unsigned=waiting)
+            return result
+        result = await self._apply_plan(current, result, plan, collector)
+        own_file_names = [draft.file_name for draft in result.unsigned]
+        waiting = (
+            *result.unsigned,
+            *(draft for draft in external_drafts if draft.lacks() and draft.file_name not in own_file_names),
+        )
+        await collector.keep(waiting, result.statements)
+        return replace(result, unsigned=waiting)
 
     def _create_collector(self, current: Directory, before: MembershipResult, *, acting: bool) -> SignatureCollector:
         """Create the signature collector for this reconcile. In a shared world it also co-signs with other parties."""
@@ -339,9 +342,9 @@ class _MembershipReconciler:
         for name, report in sorted(self._reports.items(), key=lambda item: (-item[1].epoch, item[0])):
             try:
                 while current.epoch < report.epoch:
-                    earlier = current
-                    current = await follow_directories(self._backend.client(name), earlier, earlier.epoch + 1)
-                    self._history = self._history.then(earlier, current)
+                    previous = current
+                    current = await follow_directories(self._backend.client(name), previous, previous.epoch + 1)
+                    self._history = self._history.then(previous, current)
             except AgentWorldError as error:
                 log.warning("the directories of node %s: %s", name, error)
             else:
@@ -350,13 +353,13 @@ class _MembershipReconciler:
                 return current
         return None
 
-    def _is_behind(self, proven: Directory) -> bool:
+    def _is_behind(self, verified: Directory) -> bool:
         """Return whether the nodes are still catching up, so that their membership directory may be outdated.
 
         No key is evaluated and nothing is signed on the basis of such a directory. The nodes of a restored world, and
         those of a party that joins late, start with the directory of the genesis.
         """
-        if is_shared(proven) and not any(report.in_sync for report in self._reports.values()):
+        if is_shared(verified) and not any(report.in_sync for report in self._reports.values()):
             return True
         heights = [status.head.height for status in self._observation.statuses.values()]
         return max(heights, default=0) < self._observation.members_known_at
@@ -366,30 +369,34 @@ class _MembershipReconciler:
 
         A local Validator whose ID belongs to a remote member is reported as an error too.
         """
-        wrong = [(node.key, _taken(node.node_id)) for node in self._validators if node.node_id in self._remote_members]
+        errors = [
+            (node.key, _member_id_taken_error(node.node_id))
+            for node in self._validators
+            if node.node_id in self._remote_members
+        ]
         for name, trusted in self._find_lost_keys(current, revoked).items():
             try:
                 await self._backend.recover(self._keys[name], trusted)
             except InvalidField as error:
                 if is_shared(current) and name in self._topology.governance_keys:
-                    error.remedy = _NAME_TAKEN.format(party=self._topology.party)
-                wrong.append((name, error))
-        return tuple(wrong)
+                    error.remedy = _PARTY_NAME_TAKEN_REMEDY.format(party=self._topology.party)
+                errors.append((name, error))
+        return tuple(errors)
 
     def _find_lost_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
         """Return the MembershipKeys for which the backend has none of the private keys that the directory trusts.
 
         Each name maps to the trusted public keys, newest first.
         """
-        found = {}
+        lost = {}
         for node in [node for node in self._validators if node.node_id not in self._remote_members]:
             member = find_member(current, node.node_id)
             trusted = [key for key in member.keys if key.key_id not in revoked] if member is not None else []
             held = [signer.key_id for signer in self._backend.signers(node.key).values()]
             if not any(key.key_id in held for key in trusted):
-                found[node.key] = trusted
-        found |= self._find_lost_governance_keys(current, revoked)
-        newest_first = {name: sorted(keys, key=lambda key: -key.generation) for name, keys in found.items()}
+                lost[node.key] = trusted
+        lost |= self._find_lost_governance_keys(current, revoked)
+        newest_first = {name: sorted(keys, key=lambda key: -key.generation) for name, keys in lost.items()}
         return {name: keys for name, keys in newest_first.items() if keys}
 
     def _find_lost_governance_keys(self, current: Directory, revoked: Collection[str]) -> dict[str, list[KeyEntry]]:
@@ -406,22 +413,22 @@ class _MembershipReconciler:
         trusted = [key for key in current.governance if key.key_id not in revoked]
         unknown = [key for key in trusted if key.key_id not in names]
         if is_shared(current):
-            own = governance_keys(current).get(self._topology.party)
+            party_key_id = governance_keys(current).get(self._topology.party)
             name = self._topology.governance_keys[0]
             held = [signer.key_id for signer in self._backend.signers(name).values()]
-            return {name: [key for key in trusted if key.key_id == own and own not in held]}
+            return {name: [key for key in trusted if key.key_id == party_key_id and party_key_id not in held]}
         if len(trusted) - len(unknown) >= current.governance_threshold:
             return {}
-        having = {names[key.key_id] for key in trusted if key not in unknown}
+        names_with_key = {names[key.key_id] for key in trusted if key not in unknown}
         rings = {name: self._backend.ring(name) for name in self._topology.governance_keys if name in self._keys}
-        nobodys = [key for key in unknown if all(key.key_id != ring.active_key_id for ring in rings.values())]
+        unattributed = [key for key in unknown if all(key.key_id != ring.active_key_id for ring in rings.values())]
         lost = {}
         for name, ring in rings.items():
             is_new = not ring.active_key_id and bool(ring.generations)  # created, but it has never signed
-            if name in having or is_new:
+            if name in names_with_key or is_new:
                 continue
             last_active = [key for key in unknown if key.key_id == ring.active_key_id]
-            lost[name] = last_active or nobodys
+            lost[name] = last_active or unattributed
         return lost
 
     def _active_key(self, name: str, current: Directory | None) -> str:
@@ -445,13 +452,13 @@ class _MembershipReconciler:
         A member's new identity is used only after its node reports that it runs with it. A node reads its identity at
         startup, and if the directory changed before the restart, its peers would drop all its messages.
         """
-        found = dict(self._observation.peer_ids)
+        peer_ids = dict(self._observation.peer_ids)
         for node in self._validators:
             member = find_member(current, node.node_id) if current is not None else None
             report = self._reports.get(node.name)
-            if member is not None and (report is None or report.peer_id != found.get(node.name, "")):
-                found[node.name] = member.peer_id
-        return found
+            if member is not None and (report is None or report.peer_id != peer_ids.get(node.name, "")):
+                peer_ids[node.name] = member.peer_id
+        return peer_ids
 
     # Step 2: revocations.
 
@@ -462,8 +469,8 @@ class _MembershipReconciler:
     def _present_members(self, current: Directory) -> list[str]:
         """Return the IDs of the local and remote validators that are in sync and can therefore vote."""
         reports = self._reports
-        own = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
-        return [*own, *self._remote_reports(current)]
+        local = [node.node_id for node in self._validators if node.name in reports and reports[node.name].in_sync]
+        return [*local, *self._remote_reports(current)]
 
     def _remote_reports(self, current: Directory) -> dict[str, NodeReport]:
         """Return a synthetic report for each remote member that a local node sees as in sync, by member ID.
@@ -478,7 +485,7 @@ class _MembershipReconciler:
         }
 
     def _verify_stored_revocations(
-        self, current: Directory, stored: Mapping[str, Revocation], proven: Mapping[str, Revocation]
+        self, current: Directory, stored: Mapping[str, Revocation], already_verified: Mapping[str, Revocation]
     ) -> dict[str, Revocation]:
         """Return the stored revocations that have enough valid governance signatures, by key ID.
 
@@ -487,22 +494,26 @@ class _MembershipReconciler:
         because a signing key may have been rotated before a directory listed the revocation.
         """
         rings = [self._backend.ring(key.name) for key in self._topology.keys if key.spec.purpose == "Governance"]
-        former = [entry for ring in rings for entry in ring.generations]
-        known = {entry.key_id: entry.public_key for entry in (*former, *current.governance)}
+        ring_entries = [entry for ring in rings for entry in ring.generations]
+        public_keys = {entry.key_id: entry.public_key for entry in (*ring_entries, *current.governance)}
         listed = set(current.revoked)
-        found = {}
-        for key_id, item in stored.items():
-            if is_shared(current) and revoked_key(item) not in listed and _is_to_sign_again(item, current):
+        verified = {}
+        for key_id, statement in stored.items():
+            if (
+                is_shared(current)
+                and revoked_key(statement) not in listed
+                and _needs_new_signatures(statement, current)
+            ):
                 continue
-            if proven.get(key_id) != item and revoked_key(item) not in listed:
+            if already_verified.get(key_id) != statement and revoked_key(statement) not in listed:
                 # One signature per key, so that repeating a key id cannot cause many verifications.
-                signatures = {entry.key_id: entry for entry in item.signatures}
-                valid = valid_signatures(signatures.values(), known, signed_bytes(item))
+                signatures = {entry.key_id: entry for entry in statement.signatures}
+                valid = valid_signatures(signatures.values(), public_keys, signed_bytes(statement))
                 if len(valid) < current.governance_threshold:
                     log.warning("the revocation of %s is ignored, as governance has not signed it", key_id)
                     continue
-            found[key_id] = item
-        return found
+            verified[key_id] = statement
+        return verified
 
     async def _fetch_unknown_revocations(self, current: Directory, known: Collection[str]) -> dict[str, Revocation]:
         """Fetch the revocations that nodes have but whose key IDs are not in ``known``, and return the valid ones.
@@ -510,9 +521,9 @@ class _MembershipReconciler:
         Such revocations exist if a governance key holder sent them directly to a node. Nodes are not trusted, so each
         revocation is verified against the active directory.
         """
-        found: dict[str, Revocation] = {}
+        verified: dict[str, Revocation] = {}
         for name, report in sorted(self._reports.items()):
-            if all(key_id in known or key_id in found for key_id in report.revoked):
+            if all(key_id in known or key_id in verified for key_id in report.revoked):
                 continue
             try:
                 received = (await self._backend.client(name).revocations()).statements
@@ -520,29 +531,29 @@ class _MembershipReconciler:
                 log.warning("the revocations of node %s: %s", name, error)
                 continue
             for statement in received:
-                if statement.key_id in known or statement.key_id in found:
+                if statement.key_id in known or statement.key_id in verified:
                     continue
                 await asyncio.sleep(0)  # there may be thousands, so let other tasks run
                 try:
                     check_revocation(statement, current, revoked_key_ids=known, forced=True)
                 except AgentWorldError as error:
-                    says = "the revocation of %s, which node %s tells of, proves nothing: %s"
-                    log.warning(says, statement.key_id, name, error)
+                    log_format = "the revocation of %s, which node %s tells of, proves nothing: %s"
+                    log.warning(log_format, statement.key_id, name, error)
                 else:
-                    found[statement.key_id] = statement
-        return found
+                    verified[statement.key_id] = statement
+        return verified
 
     async def _revoke(
-        self, current: Directory, found: MembershipResult, signed: SignedDocuments, collector: SignatureCollector
+        self, current: Directory, result: MembershipResult, signed: SignedDocuments, collector: SignatureCollector
     ) -> MembershipResult:
         """Sign and store the planned revocations, send unconfirmed ones to the nodes, and return the updated result.
 
         A revocation that still needs signatures from other key holders becomes a draft in the result's ``unsigned``.
         """
-        statements = dict(found.statements)
-        wrong = list(found.wrong_keys)
+        statements = dict(result.statements)
+        key_errors = list(result.wrong_keys)
         drafts = []
-        for request in found.revocations.sign:
+        for request in result.revocations.sign:
             key_id = request.entry.key_id
             unsigned = Revocation(
                 world_id=current.world_id,
@@ -553,14 +564,14 @@ class _MembershipReconciler:
                 signatures=(),
             )
             try:
-                wished_ms = parse_manifest_time(request.entry.at, field="spec.revoked")
-                statement = collector.revocation(unsigned, wished_ms, statements)
+                requested_ms = parse_manifest_time(request.entry.at, field="spec.revoked")
+                statement = collector.revocation(unsigned, requested_ms, statements)
                 draft = collector.waiting(statement, statements)
                 if draft is None:
                     check_threshold(statement, current)
             except AgentWorldError as error:
-                says = f"the revocation of {key_id} cannot be signed: {error}"
-                wrong.append((request.key, InvalidField(says, remedy="restore the private keys of governance")))
+                message = f"the revocation of {key_id} cannot be signed: {error}"
+                key_errors.append((request.key, InvalidField(message, remedy="restore the private keys of governance")))
                 continue
             if draft is not None:
                 drafts.append(draft)
@@ -569,13 +580,13 @@ class _MembershipReconciler:
             log.warning("key %s of %s is revoked: %s", key_id, request.key, request.entry.reason)
         await self._backend.store(replace(signed, revocations=statements))
         refusals = await self._publish_revocations(current, statements)
-        lacking = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
-        has_signed = len(statements) > len(found.statements)
-        has_more_to_send = lacking > SIGNED_AT_ONCE and not refusals
+        max_unconfirmed = max((len(statements.keys() - report.revoked) for report in self._reports.values()), default=0)
+        has_signed = len(statements) > len(result.statements)
+        has_more_to_send = max_unconfirmed > SIGNED_AT_ONCE and not refusals
         return replace(
-            found,
+            result,
             statements=statements,
-            wrong_keys=tuple(wrong),
+            wrong_keys=tuple(key_errors),
             refused_revocations=refusals,
             moved=has_signed or has_more_to_send,
             unsigned=tuple(drafts),
@@ -606,39 +617,39 @@ class _MembershipReconciler:
         ]
         refusals = await asyncio.gather(
             *(
-                _refusal(name, self._backend.client(name).publish_revocation(item, force=item.key_id in forced))
+                _await_refusal(name, self._backend.client(name).publish_revocation(item, force=item.key_id in forced))
                 for name, item in missing
             )
         )
-        answers = zip(missing, refusals, strict=True)
-        return tuple((statement.key_id, refusal) for (_, statement), refusal in answers if refusal is not None)
+        outcomes = zip(missing, refusals, strict=True)
+        return tuple((statement.key_id, refusal) for (_, statement), refusal in outcomes if refusal is not None)
 
     # Step 3: the plan.
 
-    def _plan_inputs(self, current: Directory, found: MembershipResult) -> MembershipInputs:
+    def _plan_inputs(self, current: Directory, result: MembershipResult) -> MembershipInputs:
         """Assemble the input of the membership planner from the node reports, the key rings and the result so far."""
         reports = self._reports
         # A lost validator key can be replaced only if no governance key is lost, because governance must sign the
         # change.
-        governs = all(self._keys[name].spec.purpose == "Validator" for name in found.lost)
-        taken = [node.key for node in self._validators if node.node_id in self._remote_members]
-        own = [node for node in self._validators if node.name in reports and node.key not in taken]
+        governance_is_intact = all(self._keys[name].spec.purpose == "Validator" for name in result.lost)
+        remote_keys = [node.key for node in self._validators if node.node_id in self._remote_members]
+        local_nodes = [node for node in self._validators if node.name in reports and node.key not in remote_keys]
         return MembershipInputs(
             topology=self._topology,
             current=current,
-            pending=found.pending,
-            reports=self._remote_reports(current) | {node.node_id: reports[node.name] for node in own},
+            pending=result.pending,
+            reports=self._remote_reports(current) | {node.node_id: reports[node.name] for node in local_nodes},
             rings={
-                name: replace(self._backend.ring(name), active_key_id=found.active[name])
+                name: replace(self._backend.ring(name), active_key_id=result.active[name])
                 for name in self._keys
-                if name not in taken and (name not in found.lost or governs)
+                if name not in remote_keys and (name not in result.lost or governance_is_intact)
             },
             peer_ids={
-                node.node_id: found.peer_ids[node.name] for node in self._validators if node.name in found.peer_ids
+                node.node_id: result.peer_ids[node.name] for node in self._validators if node.name in result.peer_ids
             },
-            revoked=_revoked(current, found.statements),
-            replace_first=found.revocations.replace_first,
-            lost=found.lost,
+            revoked=_all_revoked_keys(current, result.statements),
+            replace_first=result.revocations.replace_first,
+            lost=result.lost,
             elsewhere=self._remote_members,
             now_ms=self._observation.now_ms,
         )
@@ -646,15 +657,15 @@ class _MembershipReconciler:
     # Steps 4 to 6: keys, the next directory, and key directories.
 
     async def _apply_plan(
-        self, current: Directory, found: MembershipResult, plan: UpkeepPlan, collector: SignatureCollector
+        self, current: Directory, result: MembershipResult, plan: UpkeepPlan, collector: SignatureCollector
     ) -> MembershipResult:
         """Create and switch keys, publish the next directory, and delete retired keys, as the plan requires.
 
         Return the updated result. A step that fails is retried in the next reconcile.
         """
-        active = {**found.active, **dict(plan.switch)}
+        active = {**result.active, **dict(plan.switch)}
         due = []
-        wrong = list(found.wrong_keys)
+        key_errors = list(result.wrong_keys)
         for name, rotation in plan.rotations.items():
             await self._backend.save_rotation(name, rotation.progress, active[name])
             if isinstance(rotation.step, Wait):
@@ -667,26 +678,26 @@ class _MembershipReconciler:
             try:
                 await self._backend.make_key(self._keys[name], generation)
             except InvalidField as error:
-                wrong.append((name, error))
+                key_errors.append((name, error))
         for name, key_id in plan.switch:
             log.info("key %s signs with %s from now on", name, key_id)
-        found = replace(
-            found,
-            wrong_keys=tuple(wrong),
-            moved=bool(found.moved or plan.make or plan.switch),
+        result = replace(
+            result,
+            wrong_keys=tuple(key_errors),
+            moved=bool(result.moved or plan.make or plan.switch),
             due_ms=tuple(until for until in due if until is not None),
         )
-        found = await self._publish_directory(current, found, plan.publish, collector)
+        result = await self._publish_directory(current, result, plan.publish, collector)
         active = await self._write_key_directories(active, plan.rotations.values())
         for name, key_id in plan.ended:
             # This is safe now, because the key has just been removed from the key directories.
             await self._backend.destroy_keys(name, [key_id])
-        return replace(found, active=active)
+        return replace(result, active=active)
 
     async def _publish_directory(
         self,
         current: Directory,
-        found: MembershipResult,
+        result: MembershipResult,
         changes: DirectoryChanges | None,
         collector: SignatureCollector,
     ) -> MembershipResult:
@@ -695,40 +706,40 @@ class _MembershipReconciler:
         No directory is signed while another one is pending, or during the backoff after a rejection. A directory that
         still needs signatures is added to the result's ``unsigned`` instead of being submitted.
         """
-        before = found
+        unchanged_result = result
         announced = any(report.pending_epoch > current.epoch for report in self._reports.values())
-        if changes is not None and found.pending is None and not announced and found.refused_directory is None:
+        if changes is not None and result.pending is None and not announced and result.refused_directory is None:
             try:
                 proposed = collector.directory(
-                    build_next(current, changes, now_ms=self._observation.now_ms), found.statements
+                    build_next(current, changes, now_ms=self._observation.now_ms), result.statements
                 )
             except AgentWorldError as error:
                 log.warning("directory epoch %d of %s: %s", current.epoch + 1, current.world_id, error)
-                found = replace(found, refused_directory=Refusal(error=error))
+                result = replace(result, refused_directory=Refusal(error=error))
             else:
-                if not collector.binds and (draft := collector.waiting(proposed, found.statements)):
-                    return replace(found, unsigned=(*found.unsigned, draft))
+                if not collector.binds and (draft := collector.waiting(proposed, result.statements)):
+                    return replace(result, unsigned=(*result.unsigned, draft))
                 log.info("directory epoch %d of %s: %s", proposed.epoch, proposed.world_id, proposed.reason)
-                found = replace(found, pending=proposed, moved=True)
-        signed = SignedDocuments(revocations=found.statements, directory=found.pending)
+                result = replace(result, pending=proposed, moved=True)
+        signed = SignedDocuments(revocations=result.statements, directory=result.pending)
         await self._backend.store(signed)
-        if found.pending is None:
-            return found
-        if self._backend.signed().directory != found.pending:
+        if result.pending is None:
+            return result
+        if self._backend.signed().directory != result.pending:
             # The directory could not be stored. If a node received it, we could later sign a second one for its epoch.
-            return before
-        draft = collector.waiting(found.pending, found.statements)
+            return unchanged_result
+        draft = collector.waiting(result.pending, result.statements)
         if draft is not None:
-            return replace(found, unsigned=(*found.unsigned, draft))
-        refusal = await self._submit(found.pending)
+            return replace(result, unsigned=(*result.unsigned, draft))
+        refusal = await self._submit(result.pending)
         if refusal is None:
-            return found
+            return result
         # Every node has rejected it, so it can never become active, and another one may be signed for its epoch.
         await self._backend.store(replace(signed, directory=None))
         if not collector.binds and refusal.error.reason in (FORKED, OUTDATED):
-            return replace(found, pending=None)  # another party's directory won this epoch
+            return replace(result, pending=None)  # another party's directory won this epoch
         return replace(
-            found,
+            result,
             pending=None,
             refused_directory=refusal,
             refused_until_ms=self._observation.now_ms + REFUSAL_BACKOFF_MS,
@@ -742,10 +753,10 @@ class _MembershipReconciler:
         missing = [
             name for name, report in self._reports.items() if max(report.epoch, report.pending_epoch) < pending.epoch
         ]
-        answers = await asyncio.gather(
-            *(_refusal(name, self._backend.client(name).publish_directory(pending)) for name in missing)
+        outcomes = await asyncio.gather(
+            *(_await_refusal(name, self._backend.client(name).publish_directory(pending)) for name in missing)
         )
-        refusals = [refusal for refusal in answers if refusal is not None]
+        refusals = [refusal for refusal in outcomes if refusal is not None]
         if not refusals or len(refusals) < len(self._reports):
             return None
         log.warning("directory epoch %d is refused: %s", pending.epoch, refusals[0].error)
@@ -757,25 +768,29 @@ class _MembershipReconciler:
         ``active`` maps MembershipKey names to signing key IDs. Return a copy in which a new validator has its first
         key.
         """
-        chosen = dict(active)
-        over = [key_id for rotation in rotations for key_id in rotation.ended]
+        signing_key_ids = dict(active)
+        retired = [key_id for rotation in rotations for key_id in rotation.ended]
         for node in self._validators:
             signers = self._backend.signers(node.key)
-            signing = chosen.get(node.key, "")
-            if not signing and signers:
-                signing = signers[max(signers)].key_id
-            if signing not in [signer.key_id for signer in signers.values()]:
+            signing_key_id = signing_key_ids.get(node.key, "")
+            if not signing_key_id and signers:
+                signing_key_id = signers[max(signers)].key_id
+            if signing_key_id not in [signer.key_id for signer in signers.values()]:
                 # The backend has lost the signing key. The key directory may hold the only copy, so do not overwrite
                 # it.
                 continue
-            chosen[node.key] = signing
+            signing_key_ids[node.key] = signing_key_id
             # Keep the signing key, even if it is revoked, until another key takes over.
-            kept = {n: signer for n, signer in signers.items() if signer.key_id == signing or signer.key_id not in over}
-            await self._backend.write_key_folder(node, kept, signing)
-        return chosen
+            retained = {
+                generation: signer
+                for generation, signer in signers.items()
+                if signer.key_id == signing_key_id or signer.key_id not in retired
+            }
+            await self._backend.write_key_folder(node, retained, signing_key_id)
+        return signing_key_ids
 
 
-def _is_to_sign_again(statement: Revocation, current: Directory) -> bool:
+def _needs_new_signatures(statement: Revocation, current: Directory) -> bool:
     """Return whether a revocation must be signed again, because one of its signers is no longer a governance key.
 
     The other parties of a shared world could not verify a directory that lists such a revocation. This does not apply
@@ -785,7 +800,7 @@ def _is_to_sign_again(statement: Revocation, current: Directory) -> bool:
     return statement.key_id not in governing and any(item.key_id not in governing for item in statement.signatures)
 
 
-def _taken(member_id: str) -> InvalidField:
+def _member_id_taken_error(member_id: str) -> InvalidField:
     """Build the error for a Validator manifest whose ID belongs to a member that another party or backend runs."""
     remedy = (
         "give this Validator another id. If the member was of this home, and its keys and its identity are lost, take"
@@ -794,7 +809,7 @@ def _taken(member_id: str) -> InvalidField:
     return InvalidField(f"{member_id} is a member that somebody else runs, and gets no key here", remedy=remedy)
 
 
-async def _refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
+async def _await_refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
     """Await a request that sends a document to a node, and return the rejection if it is permanent.
 
     Return None if the node accepts the document, does not respond, or may accept it later.
@@ -803,14 +818,14 @@ async def _refusal(node: str, request: Awaitable[Any]) -> Refusal | None:
         await request
     except AgentWorldError as error:
         # A server error (status 500 and above) may be transient.
-        has_failed = isinstance(error, GatewayError) and error.status >= 500
-        if not error.retryable and not has_failed:
+        is_server_error = isinstance(error, GatewayError) and error.status >= 500
+        if not error.retryable and not is_server_error:
             return Refusal(error=error, node=node)
         log.debug("node %s: %s", node, error)
     return None
 
 
-def _revoked(current: Directory, statements: Mapping[str, Revocation]) -> tuple[RevokedKey, ...]:
+def _all_revoked_keys(current: Directory, statements: Mapping[str, Revocation]) -> tuple[RevokedKey, ...]:
     """Return all revoked keys, sorted by key ID: the ones in the directory, and the ones that it does not list yet."""
     known = {key_id: revoked_key(statement) for key_id, statement in statements.items()}
     known |= {item.key_id: item for item in current.revoked}

@@ -70,8 +70,8 @@ class ObservedWorld(Observation):
 
         A remote member is included if a local node reports it as in sync.
         """
-        others = self.membership.present_elsewhere(self.statuses.values())
-        return sorted({*others, *(node.node_id for node in self.validators if self.can_vote(node))})
+        remote = self.membership.present_elsewhere(self.statuses.values())
+        return sorted({*remote, *(node.node_id for node in self.validators if self.can_vote(node))})
 
     @property
     def available(self) -> list[str]:
@@ -79,11 +79,11 @@ class ObservedWorld(Observation):
 
         Without a quorum the remaining nodes are not in sync either, so ``present`` alone would count them as failed.
         """
-        answers = [self.statuses.get(node.name) for node in self.validators if self.is_member(node)]
-        waiting = [status for status in answers if status is not None and status.awaits_quorum]
-        own = [status.node_id for status in waiting if status.voting]
-        seen = [member.node_id for status in waiting for member in status.members if member.in_step]
-        member_ids = {*self.present, *own, *(name for name in seen if name in self.membership.elsewhere)}
+        statuses = [self.statuses.get(node.name) for node in self.validators if self.is_member(node)]
+        waiting = [status for status in statuses if status is not None and status.awaits_quorum]
+        local = [status.node_id for status in waiting if status.voting]
+        seen_in_sync = [member.node_id for status in waiting for member in status.members if member.in_step]
+        member_ids = {*self.present, *local, *(name for name in seen_in_sync if name in self.membership.elsewhere)}
         if self.directory is None or is_quorum(self.directory, member_ids):
             return self.present  # they would form a quorum, but have not connected to each other yet
         return sorted(member_ids)
@@ -217,8 +217,8 @@ class ObservedWorld(Observation):
         It is None until that validator reports a comparison. Comparisons from other nodes are ignored even if they
         claim to be newer, because a node can report any timestamp.
         """
-        answers = [self.statuses[node.name] for node in self.validators if node.name in self.statuses]
-        compared = [status for status in answers if status.reconciliation.compared_ms]
+        statuses = [self.statuses[node.name] for node in self.validators if node.name in self.statuses]
+        compared = [status for status in statuses if status.reconciliation.compared_ms]
         return next((status for status in compared if status.node_id == self.comparer), None)
 
     def differing(self) -> dict[str, MemberRevocations]:
@@ -231,9 +231,9 @@ class ObservedWorld(Observation):
             return {}
         # A node's current status is newer than the comparison, so skip the nodes that agree by now.
         agreeing = [item.node_id for item in self.statuses.values() if item.revoked_set_hash == latest.revoked_set_hash]
-        found = {item.node_id: item for item in latest.reconciliation.members if item.state != "in_sync"}
+        mismatches = {item.node_id: item for item in latest.reconciliation.members if item.state != "in_sync"}
         return {
-            node.name: found[node.node_id]
+            node.name: mismatches[node.node_id]
             for node in self.validators
-            if node.node_id in found and node.node_id not in agreeing
+            if node.node_id in mismatches and node.node_id not in agreeing
         }

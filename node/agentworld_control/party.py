@@ -29,7 +29,7 @@ def build_card(home: HasSigners, topology: Topology, identities: Mapping[str, Ed
     if a key or an identity does not exist yet.
     """
     names = [topology.governance_keys[0], *(node.key for node in topology.members)]
-    newest = {name: max(found.items()) for name in names if (found := home.signers(name))}
+    newest = {name: max(generations.items()) for name in names if (generations := home.signers(name))}
     if topology.problems or len(newest) < len(names) or any(node.name not in identities for node in topology.members):
         return None
     keys = {name: key_entry(signer.public_key, generation) for name, (generation, signer) in newest.items()}

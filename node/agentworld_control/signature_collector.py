@@ -56,30 +56,34 @@ class SignatureCollector:
         This picks up documents that key holders have prepared themselves. The signatures from all copies of a document
         are merged.
         """
-        found: dict[str, Draft] = {}
+        drafts: dict[str, Draft] = {}
         names, _ = governance_names(self._backend, self._topology)
-        for copy in self._stored_drafts:
-            document = copy.document
+        for stored in self._stored_drafts:
+            document = stored.document
             if isinstance(document, Revocation):
-                fits = document.world_id == self._current.world_id and document.key_id not in revoked
+                applies = document.world_id == self._current.world_id and document.key_id not in revoked
             else:
-                fits = isinstance(document, Directory) and may_follow(self._current, document, revoked)
-            if fits:
+                applies = isinstance(document, Directory) and may_follow(self._current, document, revoked)
+            if applies:
                 # The file is untrusted, so take the valid signers from the active directory instead.
-                draft = replace(copy, current=self._current, revoked=tuple(sorted(revoked)), names=names)
+                draft = replace(stored, current=self._current, revoked=tuple(sorted(revoked)), names=names)
                 draft = functools.reduce(Draft.merged, self._known_drafts, draft)
                 if draft.document.signatures:
-                    found.setdefault(draft.file_name, draft)
-        return list(found.values())
+                    drafts.setdefault(draft.file_name, draft)
+        return list(drafts.values())
 
     def waiting(self, document: Directory | Revocation, revoked: Collection[str]) -> Draft | None:
         """Return a draft of the document if it still needs signatures that offline governance keys can provide.
 
         Return None if the document is fully signed, or if no known offline key can add a missing signature.
         """
-        names, elsewhere = governance_names(self._backend, self._topology)
+        names, offline_key_ids = governance_names(self._backend, self._topology)
         draft = Draft(document=document, current=self._current, revoked=tuple(sorted(revoked)), names=names)
-        return draft if any(key.key_id in elsewhere for lack in draft.lacks() for key in lack.keys) else None
+        return (
+            draft
+            if any(key.key_id in offline_key_ids for shortfall in draft.lacks() for key in shortfall.keys)
+            else None
+        )
 
     def directory(self, unsigned: Directory, revoked: Collection[str]) -> Directory:
         """Sign the next membership directory with the backend's governance keys, validate it, and return it.
@@ -123,19 +127,19 @@ class SignatureCollector:
         """Store these drafts where key holders can sign them, and delete all other stored drafts."""
         await self._backend.save_unsigned({draft.file_name: draft.encode() for draft in waiting})
 
-    def _revocation_time(self, unsigned: Revocation, wished_ms: int, _revoked: Collection[str]) -> int:
+    def _revocation_time(self, unsigned: Revocation, requested_ms: int, _revoked: Collection[str]) -> int:
         """Return the timestamp for a revocation: the manifest's, or else that of an existing draft, or else its own.
 
         Reusing a draft's timestamp keeps the document identical, so that the signatures collected so far stay valid.
         """
-        if wished_ms:
-            return wished_ms
+        if requested_ms:
+            return requested_ms
         in_progress = self._revocations_in_progress(unsigned)
         return in_progress[0].revoked_at_ms if in_progress else unsigned.revoked_at_ms
 
     def _revocations_in_progress(self, unsigned: Revocation) -> list[Revocation]:
         """Return the revocations of the same key for which a draft already exists."""
-        documents = [copy.document for copy in self._known_drafts]
+        documents = [draft.document for draft in self._known_drafts]
         return [item for item in documents if isinstance(item, Revocation) and item.key_id == unsigned.key_id]
 
     def _merge_known_signatures(self, document: _Signable, revoked: Collection[str]) -> _Signable:
@@ -169,7 +173,7 @@ class PartySignatureCollector(SignatureCollector):
         Drafts that this party approves automatically are returned with its signature added.
         """
         # If no node responds, keep the known drafts, because a user may be about to sign one of them.
-        heard = [copy.document for copy in self._known_drafts if not isinstance(copy.document, Genesis)]
+        offered = [draft.document for draft in self._known_drafts if not isinstance(draft.document, Genesis)]
         for name in self._nodes:
             try:
                 self._gossiped += [
@@ -178,8 +182,8 @@ class PartySignatureCollector(SignatureCollector):
             except AgentWorldError as error:
                 log.warning("the documents that wait at node %s: %s", name, error)
             else:
-                heard = self._gossiped
-        self._external_drafts = self._cosigner_with(revoked).waiting(self._stored_drafts, heard)
+                offered = self._gossiped
+        self._external_drafts = self._cosigner_with(revoked).waiting(self._stored_drafts, offered)
         self._known_drafts += self._external_drafts
         return self._external_drafts
 
@@ -203,8 +207,10 @@ class PartySignatureCollector(SignatureCollector):
         offered = [draft.document for draft in waiting if cosigner.offers(draft, self._gossiped)]
         # Nodes accept only one revocation per key. If another party is still collecting signatures for a key that we
         # have a complete revocation for, gossip ours as a draft, so that this party receives the signatures.
-        begun = [item.key_id for item in self._gossiped if isinstance(item, Revocation)]
-        offered += [item for key_id, item in statements.items() if key_id in begun and item not in self._gossiped]
+        gossiped_key_ids = [item.key_id for item in self._gossiped if isinstance(item, Revocation)]
+        offered += [
+            item for key_id, item in statements.items() if key_id in gossiped_key_ids and item not in self._gossiped
+        ]
         for document in [item for item in offered if not isinstance(item, Genesis)]:
             for name in self._nodes:
                 try:
@@ -214,11 +220,13 @@ class PartySignatureCollector(SignatureCollector):
                     # drafts.
                     log.debug("node %s passes no document on: %s", name, error)
 
-    def _revocation_time(self, unsigned: Revocation, _wished_ms: int, revoked: Collection[str]) -> int:
+    def _revocation_time(self, unsigned: Revocation, _requested_ms: int, revoked: Collection[str]) -> int:
         # A draft expires a fixed time after its timestamp, so the manifest's time is ignored. Reuse the timestamp of
         # our own draft until it expires, and then start a new draft.
-        own = [item for item in self._revocations_in_progress(unsigned) if item.requester_id == unsigned.requester_id]
-        return next(filter(self._cosigner_with(revoked).fits, own), unsigned).revoked_at_ms
+        own_drafts = [
+            item for item in self._revocations_in_progress(unsigned) if item.requester_id == unsigned.requester_id
+        ]
+        return next(filter(self._cosigner_with(revoked).fits, own_drafts), unsigned).revoked_at_ms
 
     def _cosigner_with(self, revoked: Collection[str]) -> Cosigner:
         """Return a copy of the cosigner that also treats the given key IDs as revoked."""
@@ -233,9 +241,9 @@ def sign_for_governance(
     This includes keys that have been removed from the World's spec, because the active directory trusts them until the
     next one replaces it.
     """
-    wanted = [key.key_id for key in trusted if key.key_id not in revoked]
+    usable_key_ids = [key.key_id for key in trusted if key.key_id not in revoked]
     for signer in governance_signers(home, topology):
-        if signer.key_id in wanted:
+        if signer.key_id in usable_key_ids:
             document = add_signature(document, signer)
     return document
 
@@ -264,22 +272,22 @@ def create_genesis(
     keys = {name: ring.newest for name, ring in rings.items() if ring.newest is not None}
     if len(keys) < len(rings) or any(node.name not in peer_ids for node in topology.members):
         return None
-    built = build_genesis(topology, peer_ids, keys, created_at_ms=now_ms, modules=modules)
+    genesis = build_genesis(topology, peer_ids, keys, created_at_ms=now_ms, modules=modules)
     held = {signer.key_id: signer for name in topology.governance_keys for signer in home.signers(name).values()}
     signers = [held[key.key_id] for name in topology.governance_keys if (key := keys[name]).key_id in held]
-    if len(signers) >= built.directory.governance_threshold or len(signers) == len(topology.governance_keys):
-        return sign_genesis(built, signers)
-    copies = read_stored_drafts(home)
-    for copy in copies:
+    if len(signers) >= genesis.directory.governance_threshold or len(signers) == len(topology.governance_keys):
+        return sign_genesis(genesis, signers)
+    stored_drafts = read_stored_drafts(home)
+    for stored in stored_drafts:
         # Key holders may already be signing this draft. Reuse its timestamp so that their signatures stay valid, but
         # only if everything else still matches the current manifests.
-        if isinstance(copy.document, Genesis):
-            begun_ms = copy.document.created_at_ms
-            begun = build_genesis(topology, peer_ids, keys, created_at_ms=begun_ms, modules=modules)
-            if same_document(Draft(document=begun), copy):
-                built = begun
-    draft = draft_of_genesis(home, topology, built)
-    draft = functools.reduce(Draft.merged, copies, draft)
+        if isinstance(stored.document, Genesis):
+            drafted_at_ms = stored.document.created_at_ms
+            candidate = build_genesis(topology, peer_ids, keys, created_at_ms=drafted_at_ms, modules=modules)
+            if same_document(Draft(document=candidate), stored):
+                genesis = candidate
+    draft = draft_of_genesis(home, topology, genesis)
+    draft = functools.reduce(Draft.merged, stored_drafts, draft)
     draft = functools.reduce(Draft.signed, signers, draft)
     return cast("Genesis", draft.document)
 
@@ -308,10 +316,10 @@ def governance_names(home: Backend, topology: Topology) -> tuple[dict[str, str],
 
 def read_stored_drafts(home: Backend) -> list[Draft]:
     """Parse and return the backend's stored drafts. Log and skip files that are not valid drafts."""
-    found = []
+    drafts = []
     for name, data in sorted(home.unsigned().items()):
         try:
-            found.append(read_draft(data, file=name))
+            drafts.append(read_draft(data, file=name))
         except InvalidField as error:
             log.warning("%s", error)
-    return found
+    return drafts
