@@ -141,13 +141,11 @@ class Signatures:
             annotation = ast.parse(annotation.value, mode="eval").body
         if isinstance(annotation, ast.Name) and annotation.id in self._assignments:
             return self._type_schema(self._assignments[annotation.id])
-        if isinstance(annotation, ast.BinOp) and "None" in (
-            ast.unparse(annotation.left),
-            ast.unparse(annotation.right),
-        ):
-            return _nullable(
-                self._type_schema(annotation.left if ast.unparse(annotation.right) == "None" else annotation.right)
-            )
+        if isinstance(annotation, ast.BinOp):
+            if ast.unparse(annotation.right) == "None":
+                return _nullable(self._type_schema(annotation.left))
+            if ast.unparse(annotation.left) == "None":
+                return _nullable(self._type_schema(annotation.right))
         name = ast.unparse(annotation).partition("[")[0].removeprefix("typing.")
         schema: dict[str, Any] = {}
         match name, _type_arguments(annotation):

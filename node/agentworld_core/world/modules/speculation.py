@@ -29,9 +29,8 @@ class SpeculativeCalls:
 
     def __init__(self, world: StateReader | None):
         self._world = world
-        self._results: list[
-            tuple[Trigger, SpeculativeResult]
-        ] = []  # in reverse order, so that pop() returns the next one
+        # Results are stored in reverse order, so that pop() returns the next one.
+        self._results: list[tuple[Trigger, SpeculativeResult]] = []
         self._size, self._used = 8, 0
         self._excluded_kinds: set[tuple[str, ...]] = set()
         """Action kinds that are not speculated on in this step, because a call failed or a scan was outdated."""
