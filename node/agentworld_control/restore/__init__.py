@@ -1,1 +1,1 @@
-"""Key backup and restore."""
+"""Back up a world's keys to its bucket, and restore a world from there."""

@@ -1,6 +1,6 @@
-"""A world on its way from a bucket to a cluster: the Secret by which `agentworld restore` hands it to the operator.
+"""The Secret through which ``agentworld restore`` hands a restored world to the Kubernetes operator.
 
-The operator makes Secrets and ConfigMaps of it, and the nodes take the blocks from the bucket themselves.
+The operator creates the World's Secrets and ConfigMaps from it. The nodes fetch the blocks from the bucket themselves.
 """
 
 from __future__ import annotations
@@ -20,21 +20,23 @@ from agentworld_core.membership.drafts import Draft, read_draft
 from agentworld_core.messages import Genesis, Revocations
 from agentworld_core.planning.topology import WORLD_LABEL
 
+# The keys of the Secret's entries. The last two are optional.
 _KEYS, _GENESIS, _REVOCATIONS, _HEIGHT = "keys.json", "genesis.cbor", "revocations.cbor", "height"
 _PAST, _RENEWAL = "from.json", "renewal.cbor"
 
 
 def handoff_secret_name(world: str) -> str:
-    """Returns the name of the Secret."""
+    """Return the name of the Secret that hands a restore to the operator, for the World with the given name."""
     return f"{world}-restored"
 
 
 @dataclass(frozen=True, kw_only=True)
 class RestoreHandoff:
-    """What the nodes of a world do not find in its bucket; ``height`` is that of the last block there.
+    """The data that the operator needs to start a restored world, apart from the blocks in the bucket.
 
-    ``past`` is the bucket that has the blocks, where that is not the World's own. ``renewal`` is the directory of new
-    validators, where the old ones have lost their keys.
+    ``kept`` holds the keys and manifests, and ``height`` is the last block to restore. ``past`` is the bucket with the
+    blocks, if that is not the World's own bucket. ``renewal`` is the membership directory that installs new validator
+    keys, if the old ones are lost.
     """
 
     genesis: Genesis
@@ -45,7 +47,7 @@ class RestoreHandoff:
     renewal: Draft | None = None
 
     def manifest(self, world: str) -> dict[str, Any]:
-        """Returns the Secret for the World of this name."""
+        """Build the manifest of the Secret that holds this restore data, for the World with the given name."""
         entries = {
             _KEYS: self.kept.encode(),
             _GENESIS: encode(self.genesis),
@@ -65,7 +67,7 @@ class RestoreHandoff:
 
     @staticmethod
     def read(entries: Mapping[str, bytes]) -> RestoreHandoff:
-        """Returns what the entries of such a Secret say, or raises a typed error."""
+        """Parse the decoded entries of a handoff Secret. Raise an AgentWorldError if one is missing or malformed."""
         try:
             return RestoreHandoff(
                 genesis=decode(Genesis, entries[_GENESIS]),

@@ -1,6 +1,10 @@
-"""What only the home of a world has: keys, network identities and manifests; kept encrypted for people of its choice.
+"""The encrypted, signed backup of a world's private keys, network identities and manifests.
 
-The home encrypts it, for it has the keys, and the nodes carry it to the bucket, for they have the key of that.
+Only the backend (the operator or the supervisor) has this data, so it creates the backup and encrypts it with age for
+the recipients in ``spec.backup.recipients``. The nodes upload it, because they have the bucket's credentials.
+
+Anyone can encrypt a file for a public key, so encryption does not prove who wrote a backup. The backend therefore also
+signs it with the governance keys.
 """
 
 from __future__ import annotations
@@ -27,13 +31,16 @@ FORMAT = 1
 
 @dataclass(frozen=True)
 class BackedUpKey:
-    """The generations of a MembershipKey, and those private halves that there are."""
+    """One MembershipKey in a key backup: its public key ring, and the available private keys by generation."""
 
     ring: KeyRing
     signers: Mapping[int, Ed25519Signer]
 
     def with_signer(self, entry: KeyEntry, asked: int, signer: Ed25519Signer) -> BackedUpKey:
-        """Returns the key with one more private half."""
+        """Return a copy with the given generation and its private key added, replacing a generation of the same number.
+
+        ``asked`` is the ``spec.generation`` for which the key was created.
+        """
         others = [item for item in self.ring.generations if item.generation != entry.generation]
         ring = dataclasses.replace(
             self.ring,
@@ -43,7 +50,10 @@ class BackedUpKey:
         return BackedUpKey(ring, {**self.signers, entry.generation: signer})
 
     def signing_with(self, trusted: Collection[str]) -> BackedUpKey:
-        """Returns the key with one active that is trusted, if there is one."""
+        """Return a copy whose active key is the newest private key with an ID in ``trusted``.
+
+        Return this object unchanged if its active key is already trusted and available, or if no such key exists.
+        """
         usable = [signer.key_id for _, signer in sorted(self.signers.items()) if signer.key_id in trusted]
         if self.ring.active_key_id in usable or not usable:
             return self
@@ -52,7 +62,10 @@ class BackedUpKey:
 
 @dataclass(frozen=True, kw_only=True)
 class KeyBackup:
-    """What a world cannot be made again without, besides its blocks; ``identities`` are by id of the validator."""
+    """Everything besides the blocks that is needed to restore a world: manifests, keys and network identities.
+
+    ``keys`` are keyed by MembershipKey name, and ``identities`` by validator ID.
+    """
 
     manifests: Sequence[Mapping[str, Any]]
     keys: Mapping[str, BackedUpKey]
@@ -60,17 +73,17 @@ class KeyBackup:
 
     @property
     def key_ids(self) -> set[str]:
-        """The ids of the keys whose private half is there."""
+        """The IDs of all keys whose private key is in the backup."""
         return {signer.key_id for key in self.keys.values() for signer in key.signers.values()}
 
     def encode(self) -> bytes:
-        """Returns the document, the same for the same content."""
+        """Serialize the backup as unsigned, unencrypted JSON. Equal backups produce identical bytes."""
         return _text_of(self._document())
 
     def signed(self, signers: Collection[Signer], *, genesis_hash: str, made_ms: int) -> bytes:
-        """Returns the document with the signatures of these keys, by which a restored world believes it.
+        """Serialize the backup as JSON with the genesis hash, the creation time, and a signature from each signer.
 
-        Earlier releases read it too.
+        A restore uses the signatures to verify the backup. Older releases, which do not check them, can still read it.
         """
         document = self._document() | {"genesisHash": genesis_hash, "madeMs": made_ms}
         data = _signed_bytes(document)
@@ -100,9 +113,10 @@ class KeyBackup:
         }
 
     def completed(self, others: Sequence[KeyBackup], directory: Directory) -> KeyBackup:
-        """Returns the same with the keys and identities that a directory trusts, from whichever copy has them.
+        """Return a copy with the private keys and identities from ``others`` that the membership directory trusts.
 
-        The newest copy may have been made after a key was lost, and an older block needs the keys of then.
+        The newest backup may have been created after a key was lost, and a restore to an older block needs the keys of
+        that time. Each MembershipKey in the result signs with a trusted key, if it has one.
         """
         trusted, keys = trusted_key_ids(directory), dict(self.keys)
         for name, other in [(name, key) for copy in others for name, key in copy.keys.items()]:
@@ -120,7 +134,10 @@ class KeyBackup:
 
     @staticmethod
     def decode(data: bytes) -> KeyBackup:
-        """Returns what a document says; a typed error for one of a newer version, and for anything else."""
+        """Parse a key backup from unencrypted JSON, without verifying its signatures.
+
+        Raise NewerFormat if its format version is unknown, and InvalidField if it is malformed.
+        """
         try:
             document = json.loads(data)
             if document["format"] != FORMAT:
@@ -135,6 +152,7 @@ class KeyBackup:
 
 
 def _text_of(document: Mapping[str, Any]) -> bytes:
+    """Serialize a document as JSON with sorted keys. Signatures cover these exact bytes."""
     return (json.dumps(document, indent=2, sort_keys=True) + "\n").encode()
 
 
@@ -143,6 +161,7 @@ def _text(signer: Ed25519Signer | None) -> str | None:
 
 
 def _key(item: Mapping[str, Any]) -> BackedUpKey:
+    """Parse one entry of a backup's ``keys``."""
     rows = item["generations"]
     ring = KeyRing(
         generations=tuple(key_entry(bytes.fromhex(row["publicKey"]), row["generation"]) for row in rows),
@@ -154,12 +173,12 @@ def _key(item: Mapping[str, Any]) -> BackedUpKey:
 
 
 def strip_to_manifest(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a manifest as a person would apply it again, from an object as Kubernetes has it."""
+    """Reduce a stored Kubernetes object to a manifest that can be applied again: kind, name, labels and spec."""
     metadata = {name: stored["metadata"][name] for name in ("name", "labels") if stored["metadata"].get(name)}
     return {"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata, "spec": stored["spec"]}
 
 
-# Encryption by age, which people can open without this software.
+# Encryption uses age, so that users can decrypt a backup without this software.
 
 _REMEDY = "name the file that `age-keygen` wrote for one of spec.backup.recipients"
 
@@ -173,12 +192,14 @@ def seal(
     genesis_hash: str = "",
     signers: Collection[Signer] = (),
 ) -> SealedKeys:
-    """Returns the copy for these recipients: the one from before while it has the same content, none without anybody.
+    """Sign a key backup, encrypt it for the age ``recipients``, and return it with its name in the bucket.
 
-    ``signers`` are the governance keys that the home has. Whoever restores the world believes no other copy.
+    Return ``before`` if the content, recipients and signers are unchanged, and an empty value if there are no
+    recipients. ``signers`` are the backend's governance keys; a restore fully trusts only a backup that enough of them
+    have signed. Raise NotAvailable if the age library is not installed.
 
-    Its name says when it was made, so that the newest comes last, and what is in it. That tells nobody anything: the
-    content has private keys, which cannot be guessed. Raises NotAvailable where age is not installed.
+    The name consists of the creation time, so that the newest backup sorts last, and a hash of the content. The hash
+    reveals nothing, because the content includes private keys, which cannot be guessed.
     """
     if not recipients:
         return SealedKeys()
@@ -194,7 +215,11 @@ def seal(
 
 @dataclass(frozen=True, kw_only=True)
 class DecryptedBackup:
-    """What a copy holds, and who says so: anybody may encrypt one for a public key and put it into the bucket."""
+    """A decrypted key backup with its signatures, which have not been verified yet.
+
+    Anyone can encrypt a backup for a public key and upload it, so check ``is_by`` before trusting it. ``signed`` holds
+    the bytes that the signatures cover. An unsigned backup has only ``kept``.
+    """
 
     kept: KeyBackup
     made_ms: int = 0
@@ -203,7 +228,10 @@ class DecryptedBackup:
     signatures: Mapping[str, bytes] = dataclasses.field(default_factory=dict)
 
     def is_by(self, directory: Directory, *, genesis_hash: str, revoked: Collection[str]) -> bool:
-        """True when as many governance keys of the directory have signed the copy as it takes to change members."""
+        """Return whether the backup is for this genesis and is signed by the directory's threshold of governance keys.
+
+        Signatures of the keys in ``revoked`` do not count.
+        """
         public_keys = {key.key_id: key.public_key for key in usable_governance(directory, revoked)}
         signatures = [KeySignature(key_id, signature) for key_id, signature in self.signatures.items()]
         valid = valid_signatures(signatures, public_keys, self.signed)
@@ -211,12 +239,16 @@ class DecryptedBackup:
 
 
 def unseal(sealed: bytes, identities: str) -> KeyBackup:
-    """Returns what a copy holds, whoever has made it; ``identities`` is the text of a file of ``age-keygen``."""
+    """Decrypt a key backup without verifying its signatures. ``identities`` is the text of an ``age-keygen`` file."""
     return decrypt_backup(sealed, identities).kept
 
 
 def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
-    """Returns a copy with its signatures; ``identities`` is the text of a file that ``age-keygen`` has written."""
+    """Decrypt a key backup, and return it with its unverified signatures.
+
+    ``identities`` is the text of a key file that ``age-keygen`` wrote. Raise InvalidField if it holds no valid age key,
+    if its keys cannot decrypt the backup, or if the content is malformed.
+    """
     age = _age()
     lines = [line.strip() for line in identities.splitlines()]
     try:
@@ -236,17 +268,21 @@ def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
             signatures={key_id: bytes.fromhex(text) for key_id, text in document.pop("signatures").items()},
             signed=_signed_bytes(document),
         )
-    except (ValueError, LookupError, TypeError, AttributeError):  # of an earlier release, which signed none
+    except (ValueError, LookupError, TypeError, AttributeError):  # older releases wrote unsigned backups
         return DecryptedBackup(kept=kept)
 
 
 def _signed_bytes(document: Mapping[str, Any]) -> bytes:
-    """Returns what the signatures cover; no message has such a name, so none can be taken for one of these."""
+    """Return the bytes that a backup's signatures cover: a domain prefix followed by the JSON document.
+
+    No protocol message uses this prefix, so a signature of a message cannot be passed off as that of a backup.
+    """
     return b"agentworld/v1/kept_keys\0" + _text_of(document)
 
 
 def _age() -> Any:
-    # Late, because few worlds have such a copy, and not everybody who has keys has the library.
+    """Import and return the age library, or raise NotAvailable if it is not installed."""
+    # The import is lazy because the library is optional, and few worlds have a key backup.
     try:
         import pyrage
     except ImportError as error:

@@ -1,7 +1,8 @@
-"""New validators for a world whose validators have lost their keys, as governance decides.
+"""Replace the validators' keys during a restore, if too many are lost to form a quorum.
 
-Nobody is left who could vote for the block that would announce them. So the directory that names them governs the very
-block that carries it (``core.ledger.chain.renewed``), and it takes nothing but the signatures of governance.
+Normally a new membership directory becomes active only after the current validators have committed a block that
+announces it. Without their keys, no such block can be committed. A rekey directory therefore already applies to the
+block that carries it (see ``agentworld_core.ledger.chain``), and needs only the signatures of governance.
 """
 
 from __future__ import annotations
@@ -42,10 +43,12 @@ async def prepare_restore_keys(
     now_ms: int,
     others: Sequence[Ed25519Signer] = (),
 ) -> tuple[KeyBackup, Draft | None]:
-    """Returns the keys with which a restored world goes on; ``others`` are keys that people have besides.
+    """Return the keys with which a restored world resumes, and the draft of a rekey directory if one is needed.
 
-    Where too few validators have theirs, and ``new_keys`` allows it, they get others, and the directory that names
-    these comes with them. Raises InvalidField where nothing could ever be decided.
+    ``others`` are private keys that the user provides in addition to the backup. If the available validator keys do not
+    form a quorum and ``new_keys`` is set, new keys are generated, and the draft is the membership directory that
+    installs them. Otherwise the draft is None. A party of a shared world never rekeys. Raise InvalidField if the world
+    could never commit a block with the available keys.
     """
     own_point = _of_party(copy, topology.party) if topology.party else copy
     kept = own_point.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})
@@ -57,7 +60,7 @@ async def prepare_restore_keys(
 
 
 def _of_party(copy: RestorePoint, party: str) -> RestorePoint:
-    """Returns a copy whose directory names the keys of one party alone."""
+    """Return a copy of the restore point whose directory lists only the members and governance key of one party."""
     key_id = governance_keys(copy.directory).get(party)
     own = dataclasses.replace(
         copy.directory,
@@ -70,10 +73,11 @@ def _of_party(copy: RestorePoint, party: str) -> RestorePoint:
 def rekey_validators(
     kept: KeyBackup, topology: Topology, last: Directory, *, now_ms: int, others: Sequence[Ed25519Signer] = ()
 ) -> tuple[KeyBackup, Draft]:
-    """Returns what is kept with a new key for each validator, and the directory that names them alone.
+    """Generate a new key for each validator, and draft the membership directory that lists only these keys.
 
-    ``last`` is the latest directory of the world. The governance keys that are kept, or among ``others``, have signed;
-    ``Draft.missing`` says who else has to.
+    ``last`` is the world's latest directory. Return the key backup with the new keys added, and the draft. The draft is
+    signed with the governance keys in the backup and in ``others``; ``Draft.missing`` names any further required
+    signers.
     """
     keys = dict(kept.keys)
     identities = dict(kept.identities)
@@ -84,7 +88,7 @@ def rekey_validators(
             if entry.public_key.hex() == public_key and not keys.get(name, _NONE).ring.generations:
                 asked = {entry.generation: entry.generation}
                 ring = KeyRing(generations=(entry,), asked=asked, active_key_id=entry.key_id)
-                keys[name] = BackedUpKey(ring, {})  # its private half is kept elsewhere
+                keys[name] = BackedUpKey(ring, {})  # the private key is held offline
     for node in topology.members:
         before = keys.get(node.key, _NONE)
         known = find_member(last, node.node_id)

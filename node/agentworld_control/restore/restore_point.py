@@ -1,6 +1,7 @@
-"""The copy of a world in its bucket, and whether a world can go on with it.
+"""Find a restore point in a world's bucket, and check that the world can resume from it.
 
-Only what is small is read here. Nodes check and execute the blocks.
+The bucket is untrusted: its membership directories, revocations and key backups are accepted only if a chain of
+signatures links them to the genesis. Only small objects are read here. The nodes verify and execute the blocks later.
 """
 
 from __future__ import annotations
@@ -26,11 +27,12 @@ from agentworld_core.planning.topology import Topology
 
 @dataclass(frozen=True, kw_only=True)
 class RestorePoint:
-    """What a bucket has of a world up to its last ``height``; ``is_past`` says that there are later blocks.
+    """The verified membership, keys and revocations that a bucket provides for restoring a world at ``height``.
 
-    ``directory`` is the one in force. ``kept`` are the keys and manifests of the newest copy that governance has
-    signed, None where there is none. ``opened`` are all copies that somebody opens, the newest first: of these only
-    keys count that the directory names. ``ignored`` says what else does not count.
+    ``is_past`` is whether the bucket has later blocks, and ``directory`` is the membership directory at ``height``.
+    ``kept`` is the newest key backup that governance has signed, or None if there is none. ``opened`` are all backups
+    that could be decrypted, newest first; only keys that the directory lists are taken from them. ``ignored`` holds
+    warnings about data that failed verification.
     """
 
     height: int
@@ -42,9 +44,10 @@ class RestorePoint:
     ignored: tuple[str, ...] = ()
 
     def keys(self, topology: Topology) -> KeyBackup | None:
-        """Returns the keys and manifests with which a world of this plan goes on, None where nobody opens any.
+        """Return the keys and manifests for resuming the world with this topology, or None if no backup was decrypted.
 
-        The newest copy may have been made after a key was lost, and an older block needs the keys of then.
+        The signed backup is supplemented with listed keys from all other backups. The newest backup may have been
+        created after a key was lost, and a restore to an older block needs the keys of that time.
         """
         if not self.opened:
             return self.kept
@@ -53,10 +56,11 @@ class RestorePoint:
 
 
 async def find_restore_point(source: BucketSource, *, height: int | None, identity: str | None) -> RestorePoint:
-    """Returns the copy up to a height, or the newest block; ``identity`` opens the keys.
+    """Read and verify the restore point at ``height``, or at the bucket's newest block if ``height`` is None.
 
-    Whoever writes to the bucket is not believed: what counts follows from the genesis by signatures. Raises a typed
-    error that says what is missing.
+    ``identity`` is the text of an age key file that decrypts the key backups; with None, no keys are read. The bucket
+    is untrusted, so everything is verified by signatures that lead back to the genesis. Raise an AgentWorldError that
+    explains what is missing or invalid.
     """
     tip = await source.tip()
     if tip is None:
@@ -71,9 +75,10 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     epoch = last.block.directory_epoch
     if not 1 <= epoch <= len(directories):
         raise NotFound("the bucket has no such epoch", field="epoch", value=epoch, remedy="; ".join(ignored) or None)
-    # Else anybody who has an old key of governance could name the epoch in which it counted.
+    # Verify the block's signatures. Otherwise the holder of a retired governance key could forge a block that names an
+    # epoch in which that key was valid.
     check_standalone(last, directories[epoch - 1])
-    # Keys and revocations may be newer than an older block: those of later directories follow from it too.
+    # Key backups and revocations may be newer than the block, so later directories can verify them too.
     later = directories[epoch - 1 :]
     revocations, unproven = await _revocations(source, later)
     kept, opened = None, tuple[KeyBackup, ...]()
@@ -99,7 +104,7 @@ _UNSIGNED = (
 
 
 async def _directories(source: BucketSource) -> tuple[list[Directory], tuple[str, ...]]:
-    """Returns the directories from that of the genesis on, each signed by the one before, and a word on the others."""
+    """Return the verified chain of membership directories from the genesis on, and a warning for each invalid one."""
     first, *others = await source.directories()
     found, strangers = [first], list[str]()
     for directory in others:
@@ -115,10 +120,10 @@ async def _directories(source: BucketSource) -> tuple[list[Directory], tuple[str
 async def _revocations(
     source: BucketSource, directories: Sequence[Directory]
 ) -> tuple[tuple[Revocation, ...], tuple[str, ...]]:
-    """Returns the revocations that one of these directories proves, and a word on the others."""
+    """Return the bucket's revocations that are valid under one of the directories, and a warning if others exist."""
     found, strangers = list[Revocation](), list[str]()
     for statement in (await source.revocations()).statements:
-        await asyncio.sleep(0)  # there may be thousands, and an operator has other work
+        await asyncio.sleep(0)  # there may be thousands, so let the operator's other tasks run
         if any(_proves(directory, statement) for directory in directories):
             found.append(statement)
         else:
@@ -130,6 +135,7 @@ async def _revocations(
 
 
 def _proves(directory: Directory, statement: Revocation) -> bool:
+    """Return whether the directory's governance keys have validly signed the revocation."""
     try:
         check_revocation(statement, directory, forced=True)
     except AgentWorldError:
@@ -140,7 +146,11 @@ def _proves(directory: Directory, statement: Revocation) -> bool:
 async def _keys(
     source: BucketSource, identity: str, directories: Sequence[Directory], *, revoked: Collection[str]
 ) -> tuple[KeyBackup | None, tuple[KeyBackup, ...]]:
-    """Returns the newest copy of the keys that governance has signed, and all copies that somebody may open."""
+    """Decrypt the bucket's key backups, and return the newest one that governance has signed, and all of them.
+
+    The first value is None if no backup is validly signed. Raise NotFound if the bucket has no backups, and
+    InvalidField if ``identity`` decrypts none of them.
+    """
     copies = await source.sealed_keys()
     if not copies:
         remedy = "name the folder `keys` of a copy of the world with --keys"
@@ -149,7 +159,7 @@ async def _keys(
     for data in copies:
         try:
             opened.append(decrypt_backup(data, identity))
-        except InvalidField as error:  # of a time when other people were named, or of somebody who is none of them
+        except InvalidField as error:  # encrypted for previous recipients, or uploaded by an outsider
             problem = problem or error
     if problem is not None and not opened:
         raise problem
@@ -164,7 +174,7 @@ async def _keys(
 
 
 async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
-    """Returns the latest directory that a block of a copy has carried; it may not be in force yet."""
+    """Return the latest membership directory that a block up to the restore point announces, even if not yet active."""
     for directory in (await source.directories())[copy.directory.epoch : copy.directory.epoch + 1]:
         for carrier in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
             change = (await source.header(carrier)).directory_change
@@ -174,9 +184,10 @@ async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
 
 
 def check_voters(directory: Directory, key_ids: Collection[str], party: str = "") -> None:
-    """Raises InvalidField unless enough validators have a key that counts: no others could ever be brought in.
+    """Raise InvalidField unless the private keys in ``key_ids`` are enough for a restored world to make progress.
 
-    A party needs its governance key alone, with which it replaces all its others.
+    Validators with a quorum of votes must have a trusted key, because new validators can only be added by committing a
+    block. A party of a shared world needs only its governance key, with which it can replace all its other keys.
     """
     own = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
     if (party or own) and not any(key_id in key_ids for key_id in own):
@@ -194,7 +205,7 @@ def check_voters(directory: Directory, key_ids: Collection[str], party: str = ""
 
 
 def identity_secrets(resources: Iterable[Resource], kept: KeyBackup) -> list[dict[str, Any]]:
-    """Returns the Secrets that Validators name for their network identities, as people had made them."""
+    """Rebuild, from a key backup, the user-provided Secrets in which Validators expect their network identities."""
     entries: dict[str, dict[str, str]] = {}
     for validator in (item for item in resources if isinstance(item, Validator)):
         named, identity = validator.spec.identity.secret_ref, kept.identities.get(validator.spec.validator_id)

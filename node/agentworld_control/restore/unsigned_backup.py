@@ -1,8 +1,9 @@
-"""What counts of copies of the keys that governance has not signed: the keys that a signed directory names.
+"""Restore keys from key backups that governance has not signed.
 
-Releases before this one signed none, and where people keep governance keys elsewhere the home of a world cannot sign.
-Anybody who writes to the bucket may have made such a copy. So names, weights and members come from the directory, and
-no manifest of the copy counts, with its images and recipients.
+A backup is unsigned if an older release wrote it, or if the governance keys are held offline. Anyone with write access
+to the bucket can forge one. We therefore take only the keys that the signed membership directory lists, and take names,
+weights and members from the directory too. The backup's manifests, which name container images and backup recipients,
+are ignored.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ from agentworld_core.signing import Ed25519Signer
 
 
 def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topology: Topology) -> KeyBackup:
-    """Returns the keys of a directory under the names that they have here, with the private halves that copies hold.
+    """Build a key backup that holds only the keys in the membership directory, with private keys from ``copies``.
 
-    A private key proves itself, as the directory has its id. Whose it is no copy may say: a validator that writes to
-    the bucket could pass off its own key as one of governance.
+    ``copies`` are untrusted backups. A private key can be verified, because the directory lists its ID. Its role must
+    come from the directory too, because a validator with write access to the bucket could otherwise pass off its own
+    key as a governance key. The result uses the MembershipKey names of ``topology``.
     """
     signers = {item.key_id: item for copy in copies for key in copy.keys.values() for item in key.signers.values()}
     governance = _governance(copies, directory, topology)
@@ -38,6 +40,7 @@ def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topolo
 
 
 def _with_halves(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> BackedUpKey:
+    """Build a key from public entries and the matching private keys in ``signers``. The newest generation is active."""
     ordered = tuple(sorted(entries, key=lambda entry: entry.generation))
     ring = KeyRing(
         generations=ordered,
@@ -48,9 +51,10 @@ def _with_halves(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signe
 
 
 def _governance(copies: Sequence[KeyBackup], directory: Directory, topology: Topology) -> dict[str, KeyEntry]:
-    """Returns the governance keys of a directory, which does not say whose they are, by name of the MembershipKey.
+    """Assign the directory's governance keys to MembershipKey names, which the directory itself does not record.
 
-    A manifest may give the public key. Otherwise a copy may say it, as all of them count the same.
+    A manifest with the same public key decides first, and then the name in a backup. An untrusted name is harmless
+    here, because all governance keys have equal weight. The remaining keys get the remaining names in order.
     """
     public_keys = {key.spec.public_key: key.name for key in topology.keys if key.spec.public_key}
     found, rest = dict[str, KeyEntry](), []
@@ -65,12 +69,16 @@ def _governance(copies: Sequence[KeyBackup], directory: Directory, topology: Top
 
 
 def _named_in(copies: Sequence[KeyBackup], entry: KeyEntry) -> str:
+    """Return the MembershipKey name under which a backup lists this key, or an empty string if none does."""
     rings = ((name, key.ring) for copy in copies for name, key in copy.keys.items())
     return next((name for name, ring in rings if ring.by_id(entry.key_id) is not None), "")
 
 
 def build_world_manifest(copies: Sequence[KeyBackup], directory: Directory) -> dict[str, Any]:
-    """Returns the manifest of a World of which only the directory is known: all else is as by default."""
+    """Build a World manifest from a membership directory alone, with defaults for all settings that it does not record.
+
+    The backups in ``copies`` provide only the names of the governance keys.
+    """
     names = [_named_in(copies, entry) for entry in directory.governance]
     if "" in names or len(set(names)) < len(names):
         names = [f"{directory.world_id}-governance-{number}" for number, _ in enumerate(names)]
@@ -82,9 +90,9 @@ def build_world_manifest(copies: Sequence[KeyBackup], directory: Directory) -> d
 def build_missing_manifests(
     copies: Sequence[KeyBackup], directory: Directory, topology: Topology
 ) -> list[dict[str, Any]]:
-    """Returns manifests for the members and governance keys of a directory that no manifest of a person declares.
+    """Build manifests for the directory's members and governance keys that the user's manifests do not declare.
 
-    A member that is named like a replica is not wanted any more where the World asks for fewer.
+    If the World has replicas, a member that is named like a replica is skipped, because the user has scaled it away.
     """
     world = topology.world
     known = [node.node_id for node in topology.nodes]
