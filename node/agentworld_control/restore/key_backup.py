@@ -78,7 +78,7 @@ class KeyBackup:
 
     def encode(self) -> bytes:
         """Serialize the backup as unsigned, unencrypted JSON. Equal backups produce identical bytes."""
-        return _text_of(self._document())
+        return _canonical_json(self._document())
 
     def signed(self, signers: Collection[Signer], *, genesis_hash: str, made_ms: int) -> bytes:
         """Serialize the backup as JSON with the genesis hash, the creation time, and a signature from each signer.
@@ -87,29 +87,31 @@ class KeyBackup:
         """
         document = self._document() | {"genesisHash": genesis_hash, "madeMs": made_ms}
         data = _signed_bytes(document)
-        return _text_of(document | {"signatures": {signer.key_id: signer.sign(data).hex() for signer in signers}})
+        return _canonical_json(
+            document | {"signatures": {signer.key_id: signer.sign(data).hex() for signer in signers}}
+        )
 
     def _document(self) -> dict[str, Any]:
         keys = {
             name: {
-                "activeKeyId": kept.ring.active_key_id,
+                "activeKeyId": key.ring.active_key_id,
                 "generations": [
                     {
                         "generation": entry.generation,
-                        "asked": kept.ring.asked.get(entry.generation, entry.generation),
+                        "asked": key.ring.asked.get(entry.generation, entry.generation),
                         "publicKey": entry.public_key.hex(),
-                        "privateKey": _text(kept.signers.get(entry.generation)),
+                        "privateKey": _to_pem(key.signers.get(entry.generation)),
                     }
-                    for entry in kept.ring.generations
+                    for entry in key.ring.generations
                 ],
             }
-            for name, kept in self.keys.items()
+            for name, key in self.keys.items()
         }
         return {
             "format": FORMAT,
             "manifests": list(self.manifests),
             "keys": keys,
-            "identities": {name: _text(signer) for name, signer in self.identities.items()},
+            "identities": {name: _to_pem(signer) for name, signer in self.identities.items()},
         }
 
     def completed(self, others: Sequence[KeyBackup], directory: Directory) -> KeyBackup:
@@ -119,18 +121,22 @@ class KeyBackup:
         that time. Each MembershipKey in the result signs with a trusted key, if it has one.
         """
         trusted, keys = trusted_key_ids(directory), dict(self.keys)
-        for name, other in [(name, key) for copy in others for name, key in copy.keys.items()]:
-            known = keys.get(name, BackedUpKey(KeyRing(), {}))
+        for name, other in [(name, key) for backup in others for name, key in backup.keys.items()]:
+            merged = keys.get(name, BackedUpKey(KeyRing(), {}))
             for entry in other.ring.generations:
                 signer = other.signers.get(entry.generation)
-                if entry.key_id in trusted and signer is not None and entry.generation not in known.signers:
-                    known = known.with_signer(entry, other.ring.asked.get(entry.generation, entry.generation), signer)
-            keys[name] = known
+                if entry.key_id in trusted and signer is not None and entry.generation not in merged.signers:
+                    merged = merged.with_signer(entry, other.ring.asked.get(entry.generation, entry.generation), signer)
+            keys[name] = merged
         peer_ids = {member.member_id: member.peer_id for member in directory.members}
-        found = [item for copy in others for item in copy.identities.items()]
-        lost = {node_id: one for node_id, one in found if peer_ids.get(node_id) == peer_id_of(one.public_key)}
+        other_identities = [item for backup in others for item in backup.identities.items()]
+        listed_identities = {
+            node_id: identity
+            for node_id, identity in other_identities
+            if peer_ids.get(node_id) == peer_id_of(identity.public_key)
+        }
         active = {name: key.signing_with(trusted) for name, key in keys.items()}
-        return dataclasses.replace(self, keys=active, identities={**self.identities, **lost})
+        return dataclasses.replace(self, keys=active, identities={**self.identities, **listed_identities})
 
     @staticmethod
     def decode(data: bytes) -> KeyBackup:
@@ -144,23 +150,23 @@ class KeyBackup:
                 raise NewerFormat("the copy of the keys", document["format"], known=FORMAT, field="keys")
             return KeyBackup(
                 manifests=tuple(document["manifests"]),
-                keys={name: _key(item) for name, item in document["keys"].items()},
+                keys={name: _parse_key(item) for name, item in document["keys"].items()},
                 identities={name: Ed25519Signer.from_pem(pem.encode()) for name, pem in document["identities"].items()},
             )
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             raise InvalidField("is no copy of the keys of a world", field="keys") from error
 
 
-def _text_of(document: Mapping[str, Any]) -> bytes:
+def _canonical_json(document: Mapping[str, Any]) -> bytes:
     """Serialize a document as JSON with sorted keys. Signatures cover these exact bytes."""
     return (json.dumps(document, indent=2, sort_keys=True) + "\n").encode()
 
 
-def _text(signer: Ed25519Signer | None) -> str | None:
+def _to_pem(signer: Ed25519Signer | None) -> str | None:
     return None if signer is None else signer.pem().decode()
 
 
-def _key(item: Mapping[str, Any]) -> BackedUpKey:
+def _parse_key(item: Mapping[str, Any]) -> BackedUpKey:
     """Parse one entry of a backup's ``keys``."""
     rows = item["generations"]
     ring = KeyRing(
@@ -180,7 +186,7 @@ def strip_to_manifest(stored: Mapping[str, Any]) -> dict[str, Any]:
 
 # Encryption uses age, so that users can decrypt a backup without this software.
 
-_REMEDY = "name the file that `age-keygen` wrote for one of spec.backup.recipients"
+_IDENTITY_REMEDY = "name the file that `age-keygen` wrote for one of spec.backup.recipients"
 
 
 def seal(
@@ -207,7 +213,7 @@ def seal(
     digest = content_id("\n".join(lines).encode() + b"\n" + kept.encode())[:32]
     if before.name.endswith(digest):
         return before
-    age = _age()
+    age = _import_age()
     content = kept.signed(signers, genesis_hash=genesis_hash, made_ms=now_ms)
     sealed = age.encrypt(content, [age.x25519.Recipient.from_str(recipient) for recipient in recipients])
     return SealedKeys(name=f"{now_ms:015d}-{digest}", data=base64.b64encode(sealed).decode())
@@ -249,27 +255,29 @@ def decrypt_backup(sealed: bytes, identities: str) -> DecryptedBackup:
     ``identities`` is the text of a key file that ``age-keygen`` wrote. Raise InvalidField if it holds no valid age key,
     if its keys cannot decrypt the backup, or if the content is malformed.
     """
-    age = _age()
+    age = _import_age()
     lines = [line.strip() for line in identities.splitlines()]
     try:
         keys = [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
     except age.IdentityError:
-        raise InvalidField("holds no private key of age", field="--identity", remedy=_REMEDY) from None
+        raise InvalidField("holds no private key of age", field="--identity", remedy=_IDENTITY_REMEDY) from None
     try:
         content = age.decrypt(sealed, keys)
     except age.DecryptError:
-        raise InvalidField("does not open the keys of this world", field="--identity", remedy=_REMEDY) from None
-    kept, document = KeyBackup.decode(content), json.loads(content)
+        raise InvalidField(
+            "does not open the keys of this world", field="--identity", remedy=_IDENTITY_REMEDY
+        ) from None
+    backup, document = KeyBackup.decode(content), json.loads(content)
     try:
         return DecryptedBackup(
-            kept=kept,
+            kept=backup,
             made_ms=int(document["madeMs"]),
             genesis_hash=str(document["genesisHash"]),
             signatures={key_id: bytes.fromhex(text) for key_id, text in document.pop("signatures").items()},
             signed=_signed_bytes(document),
         )
     except (ValueError, LookupError, TypeError, AttributeError):  # older releases wrote unsigned backups
-        return DecryptedBackup(kept=kept)
+        return DecryptedBackup(kept=backup)
 
 
 def _signed_bytes(document: Mapping[str, Any]) -> bytes:
@@ -277,15 +285,15 @@ def _signed_bytes(document: Mapping[str, Any]) -> bytes:
 
     No protocol message uses this prefix, so a signature of a message cannot be passed off as that of a backup.
     """
-    return b"agentworld/v1/kept_keys\0" + _text_of(document)
+    return b"agentworld/v1/kept_keys\0" + _canonical_json(document)
 
 
-def _age() -> Any:
+def _import_age() -> Any:
     """Import and return the age library, or raise NotAvailable if it is not installed."""
     # The import is lazy because the library is optional, and few worlds have a key backup.
     try:
         import pyrage
     except ImportError as error:
-        says = "the library that encrypts the keys of a world, and opens them, is not installed"
-        raise NotAvailable(says, field="spec.backup.recipients", remedy=f"{pip_install()} pyrage") from error
+        message = "the library that encrypts the keys of a world, and opens them, is not installed"
+        raise NotAvailable(message, field="spec.backup.recipients", remedy=f"{pip_install()} pyrage") from error
     return pyrage

@@ -31,7 +31,7 @@ from agentworld_core.planning.genesis import member_of
 from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 
-_NONE = BackedUpKey(KeyRing(), {})
+_EMPTY_KEY = BackedUpKey(KeyRing(), {})
 
 
 async def prepare_restore_keys(
@@ -50,24 +50,24 @@ async def prepare_restore_keys(
     installs them. Otherwise the draft is None. A party of a shared world never rekeys. Raise InvalidField if the world
     could never commit a block with the available keys.
     """
-    own_point = _of_party(copy, topology.party) if topology.party else copy
-    kept = own_point.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})
-    held = kept.key_ids.union(signer.key_id for signer in others)
+    own_point = _restrict_to_party(copy, topology.party) if topology.party else copy
+    backup = own_point.keys(topology) or KeyBackup(manifests=(), keys={}, identities={})
+    held = backup.key_ids.union(signer.key_id for signer in others)
     if new_keys and not topology.party and missing_voters(copy.directory, held):
-        return rekey_validators(kept, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
+        return rekey_validators(backup, topology, await last_directory(source, copy), now_ms=now_ms, others=others)
     check_voters(copy.directory, held, topology.party)
-    return kept, None
+    return backup, None
 
 
-def _of_party(copy: RestorePoint, party: str) -> RestorePoint:
+def _restrict_to_party(point: RestorePoint, party: str) -> RestorePoint:
     """Return a copy of the restore point whose directory lists only the members and governance key of one party."""
-    key_id = governance_keys(copy.directory).get(party)
-    own = dataclasses.replace(
-        copy.directory,
-        members=parties(copy.directory).get(party, ()),
-        governance=tuple(key for key in copy.directory.governance if key.key_id == key_id),
+    key_id = governance_keys(point.directory).get(party)
+    party_directory = dataclasses.replace(
+        point.directory,
+        members=parties(point.directory).get(party, ()),
+        governance=tuple(key for key in point.directory.governance if key.key_id == key_id),
     )
-    return dataclasses.replace(copy, directory=own)
+    return dataclasses.replace(point, directory=party_directory)
 
 
 def rekey_validators(
@@ -85,18 +85,18 @@ def rekey_validators(
     for name in topology.governance_keys:
         public_key = topology.key(name).spec.public_key
         for entry in last.governance:
-            if entry.public_key.hex() == public_key and not keys.get(name, _NONE).ring.generations:
+            if entry.public_key.hex() == public_key and not keys.get(name, _EMPTY_KEY).ring.generations:
                 asked = {entry.generation: entry.generation}
                 ring = KeyRing(generations=(entry,), asked=asked, active_key_id=entry.key_id)
                 keys[name] = BackedUpKey(ring, {})  # the private key is held offline
     for node in topology.members:
-        before = keys.get(node.key, _NONE)
-        known = find_member(last, node.node_id)
-        used = [entry.generation for entry in (*before.ring.generations, *(known.keys if known else ()))]
+        previous_key = keys.get(node.key, _EMPTY_KEY)
+        member = find_member(last, node.node_id)
+        used = [entry.generation for entry in (*previous_key.ring.generations, *(member.keys if member else ()))]
         signer = generate()
         identity = identities.setdefault(node.node_id, generate())
         entry = key_entry(signer.public_key, max(used, default=0) + 1)
-        extended = before.with_signer(entry, topology.key(node.key).spec.generation, signer)
+        extended = previous_key.with_signer(entry, topology.key(node.key).spec.generation, signer)
         keys[node.key] = extended.signing_with([entry.key_id])
         members.append(member_of(node, peer_id_of(identity.public_key), (entry,)))
     changes = DirectoryChanges(members=members, reason="the validators have lost their keys")

@@ -51,8 +51,8 @@ class RestorePoint:
         """
         if not self.opened:
             return self.kept
-        named = select_listed_keys(self.opened, self.directory, topology)
-        return named if self.kept is None else self.kept.completed([named], self.directory)
+        listed = select_listed_keys(self.opened, self.directory, topology)
+        return listed if self.kept is None else self.kept.completed([listed], self.directory)
 
 
 async def find_restore_point(source: BucketSource, *, height: int | None, identity: str | None) -> RestorePoint:
@@ -71,7 +71,7 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     if height is not None and height > tip.height:
         raise NotAvailable(f"the newest block there is {tip.height}", field="--height", value=height)
     last = await source.block(tip.height if height is None else height)
-    directories, ignored = await _directories(source)
+    directories, ignored = await _read_directories(source)
     epoch = last.block.directory_epoch
     if not 1 <= epoch <= len(directories):
         raise NotFound("the bucket has no such epoch", field="epoch", value=epoch, remedy="; ".join(ignored) or None)
@@ -79,62 +79,64 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     # epoch in which that key was valid.
     check_standalone(last, directories[epoch - 1])
     # Key backups and revocations may be newer than the block, so later directories can verify them too.
-    later = directories[epoch - 1 :]
-    revocations, unproven = await _revocations(source, later)
-    kept, opened = None, tuple[KeyBackup, ...]()
+    current_and_later = directories[epoch - 1 :]
+    revocations, revocation_warnings = await _read_revocations(source, current_and_later)
+    signed_backup, decrypted = None, tuple[KeyBackup, ...]()
     if identity is not None:
-        kept, opened = await _keys(source, identity, later, revoked=[item.key_id for item in revocations])
-        if not kept:
-            ignored += (_UNSIGNED,)
+        signed_backup, decrypted = await _read_key_backups(
+            source, identity, current_and_later, revoked=[item.key_id for item in revocations]
+        )
+        if not signed_backup:
+            ignored += (_UNSIGNED_WARNING,)
     return RestorePoint(
         height=last.block.height,
         is_past=last.block.height < tip.height,
         directory=directories[epoch - 1],
-        kept=kept,
-        opened=opened,
+        kept=signed_backup,
+        opened=decrypted,
         revocations=revocations,
-        ignored=(*ignored, *unproven),
+        ignored=(*ignored, *revocation_warnings),
     )
 
 
-_UNSIGNED = (
+_UNSIGNED_WARNING = (
     "no copy of the keys there is signed by enough governance keys, so only keys and members that the signed directory"
     " names come from it. What else the manifests of the world said has to be given again"
 )
 
 
-async def _directories(source: BucketSource) -> tuple[list[Directory], tuple[str, ...]]:
+async def _read_directories(source: BucketSource) -> tuple[list[Directory], tuple[str, ...]]:
     """Return the verified chain of membership directories from the genesis on, and a warning for each invalid one."""
     first, *others = await source.directories()
-    found, strangers = [first], list[str]()
+    chain, warnings = [first], list[str]()
     for directory in others:
         try:
-            check_next_directory(found[-1], directory)
+            check_next_directory(chain[-1], directory)
         except AgentWorldError as error:
-            strangers.append(f"a directory of epoch {directory.epoch} is ignored: {error}")
+            warnings.append(f"a directory of epoch {directory.epoch} is ignored: {error}")
         else:
-            found.append(directory)
-    return found, tuple(strangers)
+            chain.append(directory)
+    return chain, tuple(warnings)
 
 
-async def _revocations(
+async def _read_revocations(
     source: BucketSource, directories: Sequence[Directory]
 ) -> tuple[tuple[Revocation, ...], tuple[str, ...]]:
     """Return the bucket's revocations that are valid under one of the directories, and a warning if others exist."""
-    found, strangers = list[Revocation](), list[str]()
+    verified, unverified_key_ids = list[Revocation](), list[str]()
     for statement in (await source.revocations()).statements:
         await asyncio.sleep(0)  # there may be thousands, so let the operator's other tasks run
-        if any(_proves(directory, statement) for directory in directories):
-            found.append(statement)
+        if any(_is_valid_revocation(directory, statement) for directory in directories):
+            verified.append(statement)
         else:
-            strangers.append(statement.key_id)
-    if not strangers:
-        return tuple(found), ()
-    says = f"revocations that governance has not signed are ignored, of the keys {listing(strangers)}"
-    return tuple(found), (says,)
+            unverified_key_ids.append(statement.key_id)
+    if not unverified_key_ids:
+        return tuple(verified), ()
+    warning = f"revocations that governance has not signed are ignored, of the keys {listing(unverified_key_ids)}"
+    return tuple(verified), (warning,)
 
 
-def _proves(directory: Directory, statement: Revocation) -> bool:
+def _is_valid_revocation(directory: Directory, statement: Revocation) -> bool:
     """Return whether the directory's governance keys have validly signed the revocation."""
     try:
         check_revocation(statement, directory, forced=True)
@@ -143,7 +145,7 @@ def _proves(directory: Directory, statement: Revocation) -> bool:
     return True
 
 
-async def _keys(
+async def _read_key_backups(
     source: BucketSource, identity: str, directories: Sequence[Directory], *, revoked: Collection[str]
 ) -> tuple[KeyBackup | None, tuple[KeyBackup, ...]]:
     """Decrypt the bucket's key backups, and return the newest one that governance has signed, and all of them.
@@ -151,33 +153,33 @@ async def _keys(
     The first value is None if no backup is validly signed. Raise NotFound if the bucket has no backups, and
     InvalidField if ``identity`` decrypts none of them.
     """
-    copies = await source.sealed_keys()
-    if not copies:
+    encrypted = await source.sealed_keys()
+    if not encrypted:
         remedy = "name the folder `keys` of a copy of the world with --keys"
         raise NotFound("the bucket has no keys of this world", field="--identity", remedy=remedy)
-    opened, problem = list[DecryptedBackup](), None
-    for data in copies:
+    decrypted, first_error = list[DecryptedBackup](), None
+    for data in encrypted:
         try:
-            opened.append(decrypt_backup(data, identity))
+            decrypted.append(decrypt_backup(data, identity))
         except InvalidField as error:  # encrypted for previous recipients, or uploaded by an outsider
-            problem = problem or error
-    if problem is not None and not opened:
-        raise problem
+            first_error = first_error or error
+    if first_error is not None and not decrypted:
+        raise first_error
     signed = [
-        copy
-        for copy in opened
-        if any(copy.is_by(item, genesis_hash=source.genesis_hash, revoked=revoked) for item in directories)
+        backup
+        for backup in decrypted
+        if any(backup.is_by(item, genesis_hash=source.genesis_hash, revoked=revoked) for item in directories)
     ]
-    newest = max(signed, key=lambda copy: copy.made_ms, default=None)
+    newest = max(signed, key=lambda backup: backup.made_ms, default=None)
     signed_backup = newest.kept if newest else None
-    return signed_backup, tuple(copy.kept for copy in opened)
+    return signed_backup, tuple(backup.kept for backup in decrypted)
 
 
 async def last_directory(source: BucketSource, copy: RestorePoint) -> Directory:
     """Return the latest membership directory that a block up to the restore point announces, even if not yet active."""
     for directory in (await source.directories())[copy.directory.epoch : copy.directory.epoch + 1]:
-        for carrier in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
-            change = (await source.header(carrier)).directory_change
+        for height in range(max(1, copy.height + 1 - directory.activation_delay), copy.height + 1):
+            change = (await source.header(height)).directory_change
             if change is not None and change.epoch == directory.epoch:
                 return directory
     return copy.directory
@@ -189,12 +191,12 @@ def check_voters(directory: Directory, key_ids: Collection[str], party: str = ""
     Validators with a quorum of votes must have a trusted key, because new validators can only be added by committing a
     block. A party of a shared world needs only its governance key, with which it can replace all its other keys.
     """
-    own = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
-    if (party or own) and not any(key_id in key_ids for key_id in own):
+    party_key_ids = [key_id for name, key_id in governance_keys(directory).items() if party in (name, "")]
+    if (party or party_key_ids) and not any(key_id in key_ids for key_id in party_key_ids):
         owner = f"a party {party}" if party else "this party"
-        says = f"the governance key of {owner} is not there"
+        message = f"the governance key of {owner} is not there"
         remedy = "open the keys in the bucket with --identity FILE; where they are lost, join anew with another card"
-        raise InvalidField(says, field="keys", remedy=remedy)
+        raise InvalidField(message, field="keys", remedy=remedy)
     if missing := missing_voters(directory, key_ids):
         raise InvalidField(
             f"the keys of {', '.join(missing)} are not there, and without them no block can be decided",
@@ -208,9 +210,9 @@ def identity_secrets(resources: Iterable[Resource], kept: KeyBackup) -> list[dic
     """Rebuild, from a key backup, the user-provided Secrets in which Validators expect their network identities."""
     entries: dict[str, dict[str, str]] = {}
     for validator in (item for item in resources if isinstance(item, Validator)):
-        named, identity = validator.spec.identity.secret_ref, kept.identities.get(validator.spec.validator_id)
-        if named is not None and identity is not None:
-            entries.setdefault(named.name, {})[named.key] = identity.pem().decode()
+        secret_ref, identity = validator.spec.identity.secret_ref, kept.identities.get(validator.spec.validator_id)
+        if secret_ref is not None and identity is not None:
+            entries.setdefault(secret_ref.name, {})[secret_ref.key] = identity.pem().decode()
     return [
         {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}
         for name, data in entries.items()

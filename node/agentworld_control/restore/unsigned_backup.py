@@ -28,18 +28,21 @@ def select_listed_keys(copies: Sequence[KeyBackup], directory: Directory, topolo
     come from the directory too, because a validator with write access to the bucket could otherwise pass off its own
     key as a governance key. The result uses the MembershipKey names of ``topology``.
     """
-    signers = {item.key_id: item for copy in copies for key in copy.keys.values() for item in key.signers.values()}
-    governance = _governance(copies, directory, topology)
+    signers = {item.key_id: item for backup in copies for key in backup.keys.values() for item in key.signers.values()}
+    governance = _assign_governance_keys(copies, directory, topology)
     entries: dict[str, tuple[KeyEntry, ...]] = {name: (entry,) for name, entry in governance.items()}
     names = {node.node_id: node.key for node in topology.members}
     entries |= {names.get(member.member_id, member.member_id): member.keys for member in directory.members}
-    asked = {key.name: key.spec.generation for key in topology.keys}
-    keys = {name: _with_halves(found, signers, asked=asked.get(name, 1)) for name, found in entries.items()}
-    named = KeyBackup(manifests=build_missing_manifests(copies, directory, topology), keys=keys, identities={})
-    return named.completed([dataclasses.replace(copy, keys={}) for copy in copies], directory)
+    spec_generations = {key.name: key.spec.generation for key in topology.keys}
+    keys = {
+        name: _with_private_keys(key_entries, signers, asked=spec_generations.get(name, 1))
+        for name, key_entries in entries.items()
+    }
+    listed = KeyBackup(manifests=build_missing_manifests(copies, directory, topology), keys=keys, identities={})
+    return listed.completed([dataclasses.replace(backup, keys={}) for backup in copies], directory)
 
 
-def _with_halves(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> BackedUpKey:
+def _with_private_keys(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signer], *, asked: int) -> BackedUpKey:
     """Build a key from public entries and the matching private keys in ``signers``. The newest generation is active."""
     ordered = tuple(sorted(entries, key=lambda entry: entry.generation))
     ring = KeyRing(
@@ -50,27 +53,29 @@ def _with_halves(entries: Sequence[KeyEntry], signers: Mapping[str, Ed25519Signe
     return BackedUpKey(ring, {item.generation: signers[item.key_id] for item in ordered if item.key_id in signers})
 
 
-def _governance(copies: Sequence[KeyBackup], directory: Directory, topology: Topology) -> dict[str, KeyEntry]:
+def _assign_governance_keys(
+    backups: Sequence[KeyBackup], directory: Directory, topology: Topology
+) -> dict[str, KeyEntry]:
     """Assign the directory's governance keys to MembershipKey names, which the directory itself does not record.
 
     A manifest with the same public key decides first, and then the name in a backup. An untrusted name is harmless
     here, because all governance keys have equal weight. The remaining keys get the remaining names in order.
     """
     public_keys = {key.spec.public_key: key.name for key in topology.keys if key.spec.public_key}
-    found, rest = dict[str, KeyEntry](), []
+    assigned, unassigned_keys = dict[str, KeyEntry](), []
     for entry in directory.governance:
-        owner = public_keys.get(entry.public_key.hex()) or _named_in(copies, entry)
-        if owner in topology.governance_keys and owner not in found:
-            found[owner] = entry
+        owner = public_keys.get(entry.public_key.hex()) or _name_in_backups(backups, entry)
+        if owner in topology.governance_keys and owner not in assigned:
+            assigned[owner] = entry
         else:
-            rest.append(entry)
-    unassigned_names = [name for name in topology.governance_keys if name not in found]
-    return found | dict(zip(unassigned_names, rest, strict=False))
+            unassigned_keys.append(entry)
+    unassigned_names = [name for name in topology.governance_keys if name not in assigned]
+    return assigned | dict(zip(unassigned_names, unassigned_keys, strict=False))
 
 
-def _named_in(copies: Sequence[KeyBackup], entry: KeyEntry) -> str:
+def _name_in_backups(backups: Sequence[KeyBackup], entry: KeyEntry) -> str:
     """Return the MembershipKey name under which a backup lists this key, or an empty string if none does."""
-    rings = ((name, key.ring) for copy in copies for name, key in copy.keys.items())
+    rings = ((name, key.ring) for backup in backups for name, key in backup.keys.items())
     return next((name for name, ring in rings if ring.by_id(entry.key_id) is not None), "")
 
 
@@ -79,7 +84,7 @@ def build_world_manifest(copies: Sequence[KeyBackup], directory: Directory) -> d
 
     The backups in ``copies`` provide only the names of the governance keys.
     """
-    names = [_named_in(copies, entry) for entry in directory.governance]
+    names = [_name_in_backups(copies, entry) for entry in directory.governance]
     if "" in names or len(set(names)) < len(names):
         names = [f"{directory.world_id}-governance-{number}" for number, _ in enumerate(names)]
     governance = {"keys": names, "threshold": directory.governance_threshold}
@@ -95,22 +100,24 @@ def build_missing_manifests(
     If the World has replicas, a member that is named like a replica is skipped, because the user has scaled it away.
     """
     world = topology.world
-    known = [node.node_id for node in topology.nodes]
+    declared_node_ids = [node.node_id for node in topology.nodes]
     replica_pattern = rf"{re.escape(world.name)}-\d+"
-    made = []
-    for item in directory.members:
-        is_replica = bool(world.spec.validators.replicas and re.fullmatch(replica_pattern, item.member_id))
-        if item.member_id not in known and not is_replica:
-            roles = [role for role in item.roles if role in EFFECTIVE_ROLES]
-            made.append(_manifest("Validator", item.member_id, world=world.name, weight=item.weight, roles=roles))
-    held = {key_id for copy in copies for key_id in copy.key_ids}
+    manifests = []
+    for member in directory.members:
+        is_replica = bool(world.spec.validators.replicas and re.fullmatch(replica_pattern, member.member_id))
+        if member.member_id not in declared_node_ids and not is_replica:
+            roles = [role for role in member.roles if role in EFFECTIVE_ROLES]
+            manifests.append(
+                _manifest("Validator", member.member_id, world=world.name, weight=member.weight, roles=roles)
+            )
+    held = {key_id for backup in copies for key_id in backup.key_ids}
     declared = [key.name for key in topology.keys]
-    for name, entry in _governance(copies, directory, topology).items():
+    for name, entry in _assign_governance_keys(copies, directory, topology).items():
         if name not in declared:
-            elsewhere = {"publicKey": entry.public_key.hex(), "generation": entry.generation}
-            spec = {} if entry.key_id in held else elsewhere
-            made.append(_manifest("MembershipKey", name, world=world.name, purpose="Governance", **spec))
-    return made
+            offline_spec = {"publicKey": entry.public_key.hex(), "generation": entry.generation}
+            spec = {} if entry.key_id in held else offline_spec
+            manifests.append(_manifest("MembershipKey", name, world=world.name, purpose="Governance", **spec))
+    return manifests
 
 
 def _manifest(kind: str, name: str, **spec: Any) -> dict[str, Any]:
