@@ -141,11 +141,8 @@ class Signatures:
             annotation = ast.parse(annotation.value, mode="eval").body
         if isinstance(annotation, ast.Name) and annotation.id in self._assignments:
             return self._type_schema(self._assignments[annotation.id])
-        if isinstance(annotation, ast.BinOp):
-            if ast.unparse(annotation.right) == "None":
-                return _nullable(self._type_schema(annotation.left))
-            if ast.unparse(annotation.left) == "None":
-                return _nullable(self._type_schema(annotation.right))
+        if (optional := _optional_type(annotation)) is not None:
+            return _nullable(self._type_schema(optional))
         name = ast.unparse(annotation).partition("[")[0].removeprefix("typing.")
         schema: dict[str, Any] = {}
         match name, _type_arguments(annotation):
@@ -193,6 +190,17 @@ class Signatures:
             return ast.literal_eval(expression)
         except ValueError:
             raise ValueError(f"{ast.unparse(expression)} must be written out") from None
+
+
+def _optional_type(annotation: ast.expr) -> ast.expr | None:
+    """Return ``T`` for the annotation ``T | None`` or ``None | T``, and None for any other annotation."""
+    if not isinstance(annotation, ast.BinOp):
+        return None
+    if ast.unparse(annotation.right) == "None":
+        return annotation.left
+    if ast.unparse(annotation.left) == "None":
+        return annotation.right
+    return None
 
 
 def _type_arguments(annotation: ast.expr) -> list[ast.expr]:
