@@ -1,1 +1,5 @@
-"""One module per command, named after it."""
+"""The commands of ``agentworld``: ``agentworld NAME`` is implemented in ``NAME.py``.
+
+Importing a module registers its command. The docstring of a command function is its ``--help`` text. Shared code
+belongs in the parent package; a command module imports another one only to run that command.
+"""

@@ -1,4 +1,4 @@
-"""Commands ``alerts`` and ``dead-letters``: what was raised, whether it arrived, and what to do with what did not."""
+"""The ``agentworld alerts`` commands, which show the delivery of alerts and test their sinks (destinations)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ alerts_app = command_group("alerts", "See whether alerts arrive, and test where 
 
 @command(alerts_app, "list")
 async def list_alerts(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show what is not over, and how many alerts were delivered, wait or are dead; each counts once a sink."""
+    """Show the unresolved alerts and each validator's delivery counters.
+
+    The counters show how many alerts were accepted, delivered, are pending, became dead letters or were dropped. An
+    alert is counted once for each sink.
+    """
     found = await asyncio.gather(*map(fetch_validator_status, await validator_urls(node, gateway)))
     document = [{"node_id": said.node_id, **said.to_json()["alerts"]} for said in found]
 
@@ -36,7 +40,10 @@ async def list_alerts(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> 
 
 @command(alerts_app, "test")
 async def try_sinks(key: NodeKey = None, node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Send a test through every sink, and show what each of them answered."""
+    """Send a test alert to every sink, and show each sink's response.
+
+    Exits with code 1 if a sink fails.
+    """
     url, *_ = await validator_urls(node, gateway)
     answers = (await send_alerts_command(url, key, action=TEST))["sinks"]
     rows = [[item["name"], item["error"] or "took it"] for item in answers]

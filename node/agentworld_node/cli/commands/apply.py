@@ -28,10 +28,10 @@ def apply(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
     output: OutputOption = Output.table,
 ) -> Answer:
-    """Change a world that runs on this machine: each object is created, configured or unchanged.
+    """Apply manifests to a world that runs on this machine.
 
-    Without -f the manifests are those of world.yaml in this folder.
-    What may not be edited is refused with a sentence, and then nothing at all is applied.
+    Each object is reported as created, configured or unchanged. Without -f, the manifests are read from world.yaml in
+    the current directory. If any change is not allowed, the command prints the reason and applies nothing.
     """
 
     async def change() -> Applied:

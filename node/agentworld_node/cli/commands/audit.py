@@ -1,4 +1,8 @@
-"""Command ``audit``: the audit log of a node, followed, exported and checked."""
+"""The ``agentworld audit`` commands, which follow, export and verify a node's audit log.
+
+The audit log records membership decisions, such as accepted directories and revoked keys. Its entries form a hash
+chain.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ async def tail(
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
 ) -> None:
-    """Print the last entries, and new ones as they come."""
+    """Print the latest entries of a node's audit log, and then new entries as they are written."""
     async with GatewayClient(gateway) as client:
         _, last = await client.audit(limit=1)
         chain = AuditChain()
@@ -61,7 +65,10 @@ async def export(
     genesis_hash: GenesisHash = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Write the log of a node into a file, checking it, so that only a whole log is exported."""
+    """Verify a node's audit log and write it to a file.
+
+    No file is written if the verification fails.
+    """
     async with GatewayClient(gateway) as client:
         chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
         count = 0
@@ -87,10 +94,12 @@ async def verify(
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Check that a log is whole, and name the first entry that does not fit.
+    """Verify the hash chain of an audit log, and report the first invalid entry.
 
-    A person who can write the file can rewrite all of it: note the last hash now and then, and give it with --known.
-    Exit code 4 when an entry does not fit, the known one is not there, or there is none at all.
+    Anyone who can write to the log file can recompute the whole chain. To detect that, record the last hash from time
+    to time and pass it with --known.
+
+    Exits with code 4 if an entry is invalid, the --known entry is missing, or the log is empty.
     """
     if known is not None:
         check_hash(known, field="--known")
@@ -105,7 +114,7 @@ async def verify(
             chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
             hashes = [entry["hash"] async for entry in _entries(client, chain)]
     if not hashes:
-        # Every node has noted its first directory: a log without entries was emptied, or is another file.
+        # Every node logs its first membership directory, so an empty log was truncated or is the wrong file.
         with _naming_entry(chain):
             raise NotFound("there are no entries to verify, and an empty log proves nothing")
     if known is not None and known not in hashes:
@@ -116,7 +125,10 @@ async def verify(
 
 
 async def _entries(client: GatewayClient, chain: AuditChain, *, after: int = 0) -> AsyncIterator[dict[str, Any]]:
-    """Yields the entries of a node's log behind a sequence number; VerificationFailed for one that does not fit."""
+    """Yield a node's audit entries after sequence number ``after``, verifying each against ``chain``.
+
+    Raises VerificationFailed for an entry that does not continue the hash chain.
+    """
     while found := (await client.audit(after, limit=PAGE))[0]:
         for item in found:
             with _naming_entry(chain):
@@ -127,7 +139,10 @@ async def _entries(client: GatewayClient, chain: AuditChain, *, after: int = 0) 
 
 @contextmanager
 def _naming_entry(chain: AuditChain | None) -> Iterator[None]:
-    """Turns what a check says into VerificationFailed that names the entry, or the option without a chain."""
+    """Convert errors in the block to VerificationFailed, naming the next entry of ``chain``.
+
+    If ``chain`` is None, the error names the ``--known`` option instead.
+    """
     try:
         yield
     except AgentWorldError as error:
@@ -146,7 +161,7 @@ def _answer(title: str, facts: dict[str, Any]) -> Answer:
 
 
 def _sentence(entry: dict[str, Any]) -> str:
-    """Returns an entry as one line for people; the hash is for programs."""
+    """Format an audit entry as one line of text. The hash appears only in JSON output."""
     about = " ".join(f"{name} {value_text(value)}" for name, value in entry["about"].items())
     parts = [f"{format_utc(entry['time_ms'])}  {entry['sequence']:>4}  {entry['kind']} {about}: {entry['outcome']}"]
     if entry["reason"]:

@@ -23,16 +23,20 @@ def card(
     address: Addresses = None,
     data: Data = None,
 ) -> Answer:
-    """Make the keys of a party, and write its card: who you are, signed by these keys. It is no secret.
+    """Create the keys of a party, and write its card to NAME.card.
 
-    Send it to who founds a world with you, or to any party of a world that is to admit you. Doing it again writes the
-    same card, or one with other addresses.
+    A party is one of the independent operators of a shared world. Its card lists its name, public keys and addresses,
+    and is signed with its keys. The card is not secret. Send it to the founder of a new world, or to any party of an
+    existing world that you want to join.
+
+    Running the command again reuses the keys and writes the same card, with the new addresses if you give any.
     """
     with open_party(name, data, address or []) as party:
         return _card_answer(party.card())
 
 
 def _card_answer(made: Card) -> Answer:
+    """Write the card to a file, and return the command's result."""
     file, rows = write_card(made), [(member.member_id, address_of(member) or None) for member in made.members]
 
     def for_people() -> None:

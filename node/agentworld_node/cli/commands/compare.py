@@ -38,14 +38,15 @@ async def compare_(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Find the first height, and the first action there, at which two sources of a world part.
+    """Find the first height and action at which two sources of a world diverge.
 
-    Reads about log2(height) blocks of each and believes neither. Of a world and the one that `agentworld fork` made it
-    from, it finds the first action since then that is another one, or that came out otherwise. Of two
-    futures it then reads and verifies the newest states, and says what has become of both, in numbers and rows.
+    The command reads about log2(height) blocks from each source, and trusts neither. For a world and its fork (see
+    `agentworld fork`), it finds the first action after the fork that differs or had a different result. If the
+    histories diverge, it then reads and verifies the latest state of each, and shows the differences as totals and as
+    rows.
 
-    Exit codes: 0 they agree up to the last height that both have, 4 they part, or one contradicts itself; 3 no answer;
-    1 a source cannot be read; 2 wrong usage.
+    Exit codes: 0 if the sources agree up to their last common height; 4 if they diverge or one of them is inconsistent;
+    3 if a source does not respond; 1 if a source cannot be read; 2 for a usage error.
     """
     async with open_source(source or gateway) as one, open_source(other) as second:
         with progress_bar("comparing") as advance:
@@ -78,7 +79,11 @@ async def compare_(
 async def _outcome(
     one: WorldSource, other: WorldSource, up_to: int | None, rows: int, advance: Advance
 ) -> dict[str, Any] | None:
-    """Returns what has become of two worlds, or why that is not known: where they part is worth saying without it."""
+    """Compare the resulting states of two worlds, listing up to ``rows`` differences per table.
+
+    Returns None if ``rows`` is 0. An error is returned under the key ``error`` instead of being raised, so that the
+    point of divergence can still be reported.
+    """
     try:
         return await compare_states(one, other, up_to=up_to, most=rows, progress=advance) if rows else None
     except AgentWorldError as error:
@@ -86,6 +91,7 @@ async def _outcome(
 
 
 def _print_outcome(found: dict[str, Any] | None, names: tuple[str, str]) -> None:
+    """Print the differences between the states of two worlds, with one column for each of ``names``."""
     if found is None:
         return
     if error := found.get("error"):
@@ -117,6 +123,7 @@ def _print_outcome(found: dict[str, Any] | None, names: tuple[str, str]) -> None
         console.print("agents, objects and what modules keep are the same")
 
 
+# The title of each part of the state, by key prefix. The placeholders take the remaining segments of the key.
 _PARTS = {
     "active": "modules", "agent": "agents", "object": "objects", "resource": "resources",
     "modstate": "state of {}", "row": "{1} of {0}",
@@ -124,7 +131,10 @@ _PARTS = {
 
 
 def _choose_titles(worlds: tuple[str, str], sources: tuple[str, str]) -> tuple[str, str]:
-    """Return distinct titles for two worlds. The runs of a paired study have one name, to get equal random numbers."""
+    """Return distinct column titles for two worlds, adding their sources if the worlds have the same ID.
+
+    The runs of a paired study share one world ID, so that they draw the same random numbers.
+    """
     if worlds[0] != worlds[1]:
         return worlds
     first, second = (without_credentials(source) if is_address(source) else source for source in sources)
@@ -134,12 +144,13 @@ def _choose_titles(worlds: tuple[str, str], sources: tuple[str, str]) -> tuple[s
 
 
 def _print_futures(found: ForkComparison, outcome: dict[str, Any] | None, *, sources: tuple[str, str]) -> None:
+    """Print the comparison of two worlds that were forked from a common origin."""
     titles = _choose_titles(found.worlds, sources)
     origin, (one, other) = found.origin, titles
     pairs: list[tuple[str, object]] = [("the same up to", f"{origin.world_id}, height {origin.height}")]
     if origin.world_id in found.worlds:
         pairs = [("the same up to", f"{pairs[0][1]}, state root {origin.state_root}")]
-    elif not found.other_keys:  # only the earlier world could say whose keys they are
+    elif not found.other_keys:  # Without the origin world, we cannot tell whether its agents had the same keys.
         says = (
             f"state root {origin.state_root}; {origin.world_id} has another one if a program gave its agents new keys"
         )
@@ -164,6 +175,7 @@ def _print_futures(found: ForkComparison, outcome: dict[str, Any] | None, *, sou
 
 
 def _print(found: Comparison, names: tuple[str, str], outcome: dict[str, Any] | None) -> None:
+    """Print the comparison of two sources of the same world."""
     parted = found.divergence
     if parted is None:
         console.print(f"The same up to height {found.agreed} (heights compared: {found.probes})")
@@ -185,6 +197,7 @@ def _print(found: Comparison, names: tuple[str, str], outcome: dict[str, Any] | 
 
 
 def _action(parted: Divergence) -> str:
+    """Describe the first difference between the actions, or their results, of two diverging blocks."""
     if parted.position >= 0:
         one, other = (action or "nothing" for action in parted.actions)
         return f"the batches differ from position {parted.position} on: one has {one}, the other {other}"

@@ -1,4 +1,4 @@
-"""Commands ``consensus status`` and ``writer``."""
+"""The ``agentworld consensus status`` command, which shows a node's view of the current consensus round."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ consensus_app = command_group("consensus", "See how the next block is decided.")
 
 @command(consensus_app, "status")
 async def consensus_status(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show the height being decided: round, votes, who is missing, the lease, and why it moves or does not.
+    """Show the consensus state for the next block: round, votes, missing validators, lease and any stall reason.
 
-    Every node answers from what it sees itself; one that does not vote shows the votes that it has heard of.
+    Each node reports its own view. A node that does not vote shows the votes that it has received.
     """
     url = gateway if node is None else await node_url(node)
-    # A node that runs knows the answer at once: who looks for the reason of a standstill must not wait as well.
+    # A running node responds immediately. We do not retry, so that a user who is debugging a stall does not wait.
     async with GatewayClient(url, patience=0, request_timeout=ANSWER_SECONDS) as client:
         found = await client.consensus()
     return Answer(found, lambda: _print(found))
@@ -53,11 +53,12 @@ def _print(found: Mapping[str, Any]) -> None:
 
 
 def seconds(milliseconds: int | None) -> str:
-    """Returns a time for people; a dash for an unknown one."""
+    """Format a duration in seconds, or return a dash if it is None."""
     return "-" if milliseconds is None else f"{milliseconds / 1000:.1f} s"
 
 
 def _facts(found: Mapping[str, Any]) -> list[tuple[str, object]]:
+    """Return the labels and values that describe the chain head, the lease and the current round."""
     head = found["head"]
     since = "before this node started" if head["since_ms"] is None else f"{seconds(head['since_ms'])} ago"
     facts: list[tuple[str, object]] = [
@@ -66,7 +67,7 @@ def _facts(found: Mapping[str, Any]) -> list[tuple[str, object]]:
     facts.append(("waiting actions", found["pool"]["actions"]))
     in_turn = "none: the validators propose in turn"
     facts.append(("writer lease", in_turn if found.get("leaseless") else _lease(found["lease"])))
-    if found["height"] is None or found["verdict"]["state"] == IDLE:  # nobody is to vote yet
+    if found["height"] is None or found["verdict"]["state"] == IDLE:  # No round is in progress.
         return facts
     round_, quorum = found["round"], found["quorum"]
     step = "" if found["step"] is None else f", step {found['step']}"

@@ -1,4 +1,4 @@
-"""The ``agentworld dead-letters`` command."""
+"""The ``agentworld dead-letters`` commands, which list, replay and delete alerts that could not be delivered."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from agentworld_node.cli.output import console, errors, moment, print_pairs, pri
 
 PAGE = 256
 MOST_LETTERS = 1024
-"""So many letters one order can name."""
+"""The maximum number of dead letters that one signed command can name."""
 Numbers = Annotated[list[int], typer.Argument(help="Numbers of letters, from `dead-letters list`.", metavar="NUMBER")]
 letters_app = command_group("dead-letters", "Alerts that no sink took: see them, send them again, drop them.")
 
@@ -31,7 +31,7 @@ async def list_letters(
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """List the dead letters, the oldest first."""
+    """List the dead letters (alerts that could not be delivered), oldest first."""
     found = []
     for url in await validator_urls(node, gateway):
         async with GatewayClient(url) as client:
@@ -59,7 +59,7 @@ async def show_letter(
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show one dead letter with its alert."""
+    """Show one dead letter and the alert that it contains."""
     async with GatewayClient(await _one(node, gateway)) as client:
         found = await client.dead_letters(number - 1, limit=1)
     if not found or found[0]["number"] != number:
@@ -76,12 +76,15 @@ async def show_letter(
 
 @command(letters_app, "replay")
 async def replay_letters(
-    numbers: Numbers = [],  # noqa: B006 - typer takes nothing else for none
+    numbers: Numbers = [],  # noqa: B006 - typer requires a list as the default
     key: NodeKey = None,
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Send dead letters again, with all their attempts: those of the numbers, or else as many as a run takes."""
+    """Send dead letters again, with a fresh retry budget.
+
+    Without numbers, each validator resends as many dead letters as fit into one replay run.
+    """
     urls = [await _one(node, gateway)] if numbers else await validator_urls(node, gateway)
     count = sum(
         [(await send_alerts_command(url, key, action=REPLAY, letters=tuple(numbers)))["letters"] for url in urls]
@@ -100,7 +103,7 @@ async def drop_letters(
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Delete dead letters for good."""
+    """Permanently delete dead letters, selected by number, by --sink or with --all."""
     if [bool(numbers), everything, sink is not None].count(True) != 1:
         remedy = "give their numbers, --sink or --all"
         raise InvalidField("name letters, a sink, or all of them", field="NUMBER", remedy=remedy)
@@ -109,14 +112,14 @@ async def drop_letters(
         async with GatewayClient(url) as client:
             numbers = [letter["number"] async for letter in _letters(client) if letter["sink"] == sink]
     parts = [tuple(numbers[start : start + MOST_LETTERS]) for start in range(0, len(numbers), MOST_LETTERS)]
-    # An order without numbers is about all letters.
+    # A command without numbers deletes all dead letters of the node.
     orders = [()] if everything else parts
     count = sum([(await send_alerts_command(url, key, action=DROP, letters=part))["letters"] for part in orders])
     return Answer({"dropped": count}, lambda: console.print(f"{count} dead letters are deleted"))
 
 
 async def _letters(client: GatewayClient, after: int = 0, count: int = sys.maxsize) -> AsyncIterator[dict[str, Any]]:
-    """Yields so many dead letters of a node, behind one."""
+    """Yield up to ``count`` dead letters of a node whose numbers are greater than ``after``."""
     while count > 0 and (found := await client.dead_letters(after, limit=min(count, PAGE))):
         for letter in found:
             yield letter
@@ -124,7 +127,10 @@ async def _letters(client: GatewayClient, after: int = 0, count: int = sys.maxsi
 
 
 async def _one(node: str | None, gateway: str) -> str:
-    """Returns the address of the one node whose letters are meant, since each numbers its own."""
+    """Return the URL of the one validator that the command applies to.
+
+    Each validator numbers its dead letters independently, so this raises InvalidField if there are several candidates.
+    """
     found = await validator_urls(node, gateway, silent=True)
     if len(found) != 1:
         raise InvalidField("is required: each validator numbers its own letters", field="--node")

@@ -1,4 +1,9 @@
-"""Command ``dev``: rules that are in force a moment after each save."""
+"""The ``agentworld dev`` command: hot reloading of rules.
+
+The command polls the source files. On each save it builds the module and runs the whole governance flow (publish,
+propose, approve, apply), signing with the governance key on this machine. Meanwhile it prints the world's events. If no
+suitable world is running, it starts a dev world, whose directory is derived from the path of the first file.
+"""
 
 from __future__ import annotations
 
@@ -78,12 +83,13 @@ from agentworld_node.util.interpreter import check_interpreter
 
 LOOK_SECONDS = 0.1
 PATIENCE_SECONDS = 60.0
-OWN_WORLDS = ".dev"  # no world has a name with a dot, so none lies there
+OWN_WORLDS = ".dev"  # A world name cannot contain a dot, so this cannot collide with a world.
 GATEWAY_PORT = 8080
 STALE_BASE = "stale_base"
 FEW = 3
-"""So many events of a kind are shown in each pause: enough for somebody who tries a rule by hand."""
+"""The number of similar events shown per throttle interval; enough to try a rule by hand."""
 
+# Bookkeeping and governance events are hidden by prefix, except for the kinds on the second line.
 _UNTOLD = ("step.", "nonces.", "artifact.", "proposal.", "manifest.", "module.")
 _TOLD = ("module.emitted", "module.call_failed")
 
@@ -121,12 +127,13 @@ async def dev(
     share: Share = False,
     output: OutputOption = Output.table,
 ) -> None:
-    """Put rules into force at each save, and show what they do, until Ctrl-C.
+    """Activate rules each time their files are saved, and show the world's events until Ctrl-C.
 
-    A save is built, checked, published, approved and applied. When something is wrong with it, the last good rules stay
-    in force. A world that this command starts ends with it, and goes on where it was the next time. What happens again
-    and again is counted, and said every ten seconds. Space pauses the world and lets it go on, s makes one step, and
-    + and - change its speed.
+    Each save is built, checked, published, approved and applied. If a save has an error, the last working rules stay
+    active. A world that this command starts stops when the command exits, and resumes on the next run. Repeated events
+    are counted and summarized every ten seconds.
+
+    Keys: space pauses and resumes the world, s runs one step, and + and - change the speed.
     """
     parameters = parameters_of(files, settings)
     sources = [_Source(file, parameters.get(file)) for file in files]
@@ -162,7 +169,10 @@ async def dev(
 
 
 async def _until_ended(works: Sequence[Coroutine[Any, Any, Any]], world: asyncio.Task[None] | None) -> None:
-    """Does works until a signal comes, or one of them or the world ends; raises what a work has raised."""
+    """Run ``jobs`` concurrently until SIGTERM or SIGINT arrives, a job ends, or the world stops.
+
+    The remaining jobs are then cancelled. If a job failed, its exception is raised.
+    """
     ended = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, ended.set)
@@ -179,15 +189,18 @@ async def _until_ended(works: Sequence[Coroutine[Any, Any, Any]], world: asyncio
 
 
 def own_folder(file: Path) -> Path:
-    """Returns where the world lies that is made for a file: another one for each, and the same each time."""
+    """Return the directory of the dev world for a rules file.
+
+    It is unique to the file's path and stable across runs.
+    """
     path = file.resolve()
     return default_base() / OWN_WORLDS / f"{_name_of(path)}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
 
 
 def running_gateway(own: Path) -> str | None:
-    """Returns the gateway of the world that rules are for when none is named; None where one has to be started.
+    """Return the gateway of the running world to use without ``--gateway``, or None if one must be started.
 
-    It is the file's own, or else the one that all other commands mean when none is named.
+    The dev world in ``dev_dir`` takes precedence over the world on the default port.
     """
     running = [world for world in local_worlds() if world.running]
     for world in running:
@@ -198,11 +211,15 @@ def running_gateway(own: Path) -> str | None:
 
 
 def _name_of(file: Path) -> str:
+    """Derive a valid world name from the name of a rules file."""
     return id_like(file.stem)[:40].rstrip("-") or "rules"
 
 
 def _begin_again(folder: Path, gateway: str | None) -> None:
-    """Deletes the past of the world that was made for a file; InvalidField when the rules are for another world."""
+    """Delete the blocks and keys of the dev world, for ``--fresh``.
+
+    Raises InvalidField if ``gateway`` is set, which means that the command targets a running world.
+    """
     if gateway is not None:
         remedy = "end the other `agentworld dev` first" if is_running(folder) else "leave --fresh out"
         raise InvalidField(f"the rules are for the world at {gateway}, which runs", field="--fresh", remedy=remedy)
@@ -214,9 +231,9 @@ def _begin_again(folder: Path, gateway: str | None) -> None:
 async def _own_world(
     folder: Path, files: Sequence[Path], options: Sequence[str], output: Output
 ) -> AsyncIterator[tuple[str, asyncio.Task[None]]]:
-    """Runs the world that lies in a folder, or a new one; yields its gateway and the task that ends when it stops.
+    """Run the dev world in this process, creating it if needed, and yield its gateway URL and supervisor task.
 
-    ``options`` are those of the command that it names in the end, to go on with.
+    On exit, stop the world and print the command that resumes it, including the command-line ``options``.
     """
     check_interpreter()
     name = _name_of(files[0])
@@ -255,7 +272,10 @@ async def _own_world(
 
 @contextlib.asynccontextmanager
 async def _workshop(gateway: str, name: str, output: Output) -> AsyncIterator[_Workshop]:
-    """Yields what changes the rules of a world; refuses one that a single key of this machine cannot change."""
+    """Connect to a world, register the two agents that propose and approve changes, and yield the session.
+
+    Raises Unauthorized unless a single governance key on this machine can change the world's rules.
+    """
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
         alone = "leave --gateway out for a world of your own"
@@ -267,11 +287,11 @@ async def _workshop(gateway: str, name: str, output: Output) -> AsyncIterator[_W
             says = f"{directory.governance_threshold} governance keys must sign each change of this world"
             remedy = f"{alone}, or propose the change: agentworld module publish"
             raise Unauthorized(says, field="--gateway", value=gateway, remedy=remedy)
-        client.patience = PATIENCE_SECONDS  # a slow machine needs some time to check code
+        client.patience = PATIENCE_SECONDS  # Validating a module's code takes a while on a slow machine.
         signer = governance_signers([], gateway, directory)[0]
         agents = [
             Agent(signer, world_id=genesis.world_id, actor_id=f"{DEV_AGENT_PREFIX}{name}{part}")
-            for part in ("", "-second")  # who approves a proposal is not who made it
+            for part in ("", "-second")  # The author of a proposal cannot approve it.
         ]
         for agent in agents:
             await ConnectedAgent(client, agent).register()
@@ -279,7 +299,7 @@ async def _workshop(gateway: str, name: str, output: Output) -> AsyncIterator[_W
 
 
 class _Source:
-    """A file that is edited, and the version of its module that is in force."""
+    """A watched source file, and the currently active version of the module built from it."""
 
     def __init__(self, file: Path, parameters: Mapping[str, object] | None):
         if not file.is_file():
@@ -295,7 +315,7 @@ class _Source:
 
 
 class _Workshop:
-    """Brings what is saved into force, and tells what comes of it."""
+    """Activates the rules in the watched files whenever they are saved, and prints the resulting events."""
 
     def __init__(self, client: GatewayClient, gateway: str, agents: Sequence[Agent], output: Output):
         self._client = client
@@ -310,7 +330,7 @@ class _Workshop:
         self._reported_tables: set[tuple[str, str]] = set()
 
     async def watch(self, sources: Sequence[_Source], *, prune: bool) -> None:
-        """Brings each save into force, for ever."""
+        """Poll the source files and activate each saved change, until cancelled."""
         while True:
             await self.take_saves(sources, prune=prune)
             await asyncio.sleep(LOOK_SECONDS)
@@ -329,7 +349,7 @@ class _Workshop:
         if module_ids == self._checked_ids or not all(source.was_tried for source in sources):
             return
         self._checked_ids = module_ids
-        # A file with an error provides no module yet. Pruning then would deactivate its last good rules.
+        # A file with an error has not produced a module ID yet, so pruning would deactivate its last working rules.
         may_prune = prune and all(source.module_id for source in sources)
         try:
             for module in await find_other_modules(self._client, module_ids):
@@ -340,7 +360,10 @@ class _Workshop:
             print_error(error, self._output)
 
     async def _handle_other_module(self, module: OtherModule, *, prune: bool) -> None:
-        """Report or deactivate a module without a file. It may belong to a second ``dev``, so that needs --prune."""
+        """Report an active module that has no source file, or deactivate it if ``prune`` is set and ``dev`` created it.
+
+        Deactivation is opt-in because the module may belong to a second ``dev`` process.
+        """
         name, document = f"{module.module_id} {module.version}", dataclasses.asdict(module)
         if module.from_dev and prune:
             await self._governor.deactivate(module.module_id, reason="agentworld dev --prune", approver=self._approver)
@@ -364,10 +387,10 @@ class _Workshop:
                 _say(self._output, document, Text(f"{message}; {remedy}", "yellow"))
 
     async def tell(self, *, everything: bool, quiet: bool) -> None:
-        """Shows what happens in the world, but for the steps of governance, for ever.
+        """Print the world's events until cancelled, except for governance and bookkeeping events.
 
-        Unless it is ``everything``, moves are left out, and of what is said again and again only the first is shown.
-        Where it is ``quiet``, all but failures of rules is left out.
+        Unless ``everything`` is set, agent moves are hidden and repeated events are throttled. With ``quiet``, only
+        rule failures are printed.
         """
         async for block in self._client.events(patience=math.inf):
             for event in filter(is_failure if quiet else None, block["events"]):
@@ -376,6 +399,7 @@ class _Workshop:
                     _say(self._output, event, line)
 
     def _is_news(self, event: Mapping[str, Any], line: Text) -> bool:
+        """Count an event in the throttle, and return whether to print it now. Agent moves are never printed."""
         if event["kind"] == AGENT_MOVED:
             return False
         taken = event["kind"] == ACTION_TAKEN and f"did {event['payload']['kind']}"
@@ -383,13 +407,13 @@ class _Workshop:
         return self._repeats.is_shown(what, line, now=time.monotonic(), few=1 if is_failure(event) else FEW)
 
     async def tell_repeats(self) -> None:
-        """Shows now and then how often something has happened, for ever."""
+        """Periodically print how often throttled events have occurred, until cancelled."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             self._say_repeats(self._repeats.due(time.monotonic()))
 
     def begin_again(self) -> None:
-        """Shows how often things have happened, and counts them from one again."""
+        """Print the pending counts of throttled events, and reset the throttle."""
         self._say_repeats(self._repeats.end())
 
     def _say_repeats(self, found: Sequence[tuple[Text, int]]) -> None:
@@ -397,10 +421,15 @@ class _Workshop:
             console.print(Text.assemble(line, (f"  ({count} times so far)", "bold")))
 
     def _is_told(self, event: Mapping[str, Any]) -> bool:
+        """Return False for bookkeeping and governance events, and for events of this session's own agents."""
         is_ours = event["payload"].get("actor_id") in self._ours
         return not is_ours and (event["kind"] in _TOLD or not event["kind"].startswith(_UNTOLD))
 
     async def _take(self, source: _Source) -> None:
+        """Build and activate the module of one source file, and print the result or the error.
+
+        After a transient error, the file is tried again at the next poll.
+        """
         began = time.monotonic()
         try:
             module = await asyncio.to_thread(read_module, source.file, parameters=source.parameters)
@@ -427,7 +456,7 @@ class _Workshop:
             await self._report_kept_state(source, module)
         except AgentWorldError as error:
             if _is_transient(error):
-                source.saves.again()  # the next attempt finds the module active, and repeats only these checks
+                source.saves.again()  # The retry finds the module active, and repeats only these checks.
             print_error(error, self._output)
         if self._output is Output.json:
             return
@@ -446,7 +475,11 @@ class _Workshop:
         source.start = start
 
     async def _enact(self, module: ModuleFile) -> tuple[str, int | None]:
-        """Returns the version that is in force now, and since which height unless it was before."""
+        """Activate a module, under a free version if its own is taken, and return the version and the activation
+        height.
+
+        The height is None if an identical module is already active.
+        """
         manifest = module.manifest
         module_id, version = str(manifest["module_id"]), str(manifest["version"])
         active = await read_record(self._client, ActiveRecord, module_id)
@@ -466,7 +499,7 @@ def _is_transient(error: AgentWorldError) -> bool:
 
 
 def _example(module: ModuleFile) -> tuple[str, str] | None:
-    """Returns an action that a module is called for, as kind and payload."""
+    """Return the kind and JSON payload of an example action that the module handles, or None if it handles none."""
     found = example_of(module.script)
     if found is None:
         manifest = parse_manifest(module.manifest)
@@ -483,7 +516,7 @@ def _example(module: ModuleFile) -> tuple[str, str] | None:
 
 
 def _say(output: Output, document: Any, text: str | Text) -> None:
-    """Prints a document for programs, or a sentence for people."""
+    """Print ``document`` for JSON output, and ``text`` otherwise."""
     if output is Output.json:
         print_json(document)
     else:

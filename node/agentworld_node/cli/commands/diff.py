@@ -28,10 +28,10 @@ async def diff(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show what changed in the state between two heights, and the last event that touched each key.
+    """Show how the state changed between two heights, with the last event that touched each key.
 
-    Both states are rebuilt from journals whose hashes, certificates and state roots are checked; the source is not
-    believed. Exit code 4 names the first height that is wrong.
+    The source is not trusted: both states are rebuilt from the journals, and their hashes, certificates and state roots
+    are verified. If the verification fails, the command names the first invalid height and exits with code 4.
     """
     async with open_source(source or gateway) as place:
         genesis = await check_trusted(place, genesis_hash)
@@ -60,7 +60,7 @@ def _change_row(item: KeyChange) -> tuple[object, ...]:
 
 
 def _what(item: KeyChange) -> str:
-    """Returns the fields that differ, or the whole value of what was added or removed."""
+    """Describe a state change: the fields that differ, or the whole value if the key was added or removed."""
     if isinstance(item.before, dict) and isinstance(item.after, dict):
         names = [name for name in item.after if item.before.get(name) != item.after[name]]
         return ", ".join(

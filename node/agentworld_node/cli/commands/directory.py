@@ -1,4 +1,8 @@
-"""Command ``directory``: who may sign in a world, at each height, proven from the genesis on."""
+"""The ``agentworld directory`` commands, which show, verify and restore a world's membership directories.
+
+A membership directory is the signed list of validators and their keys. Its version number is the epoch. Every directory
+that these commands show is first verified back to the genesis.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ async def show(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show the members of an epoch, their keys, and who governs."""
+    """Show the validators of an epoch, their keys and the governance keys."""
     chain, _ = await _proven(source or gateway, genesis_hash)
     found = _epoch(chain, epoch or chain.directories[-1].directory.epoch)
     return Answer(_facts(found), lambda: _print_directory(found))
@@ -51,7 +55,7 @@ async def show(
 async def history(
     genesis_hash: GenesisHash = None, source: SourceOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
-    """List all epochs, with the first height of each and who signed it."""
+    """List all epochs of the membership directory, with the first height and the signers of each."""
     chain, _ = await _proven(source or gateway, genesis_hash)
     rows = [
         (
@@ -72,7 +76,7 @@ async def diff(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show what differs between two epochs."""
+    """Show how the membership directory differs between two epochs."""
     chain, _ = await _proven(source or gateway, genesis_hash)
     found = diff_directories(_epoch(chain, one).directory, _epoch(chain, other).directory)
     rows = [list(item.values()) for item in found]
@@ -86,9 +90,10 @@ async def verify(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Prove who could sign at a height, trusting nothing but the genesis.
+    """Prove which validators could sign at a height, trusting only the genesis.
 
-    Exit code 4 when something between the genesis and that height is wrong, 3 when the height is not there yet.
+    Exits with code 4 if the chain from the genesis to that height is invalid, and with code 3 if the height has not
+    been reached yet.
     """
     chain, report = await _proven(source or gateway, genesis_hash, height)
     at = max(chain.height, 1)
@@ -121,10 +126,10 @@ async def restore(
     genesis_hash: GenesisHash = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Bring back epochs that a world has lost, from any copy.
+    """Restore epochs of the membership directory that a world has lost, from any copy.
 
-    Nodes take only the next epoch, signed by governance. Exit code 1 when one is refused; the report and the audit log
-    of the node say why.
+    Nodes accept only the next epoch in sequence, and only with valid governance signatures. Exits with code 1 if an
+    epoch is refused; the output and the node's audit log give the reason.
     """
     rows: list[dict[str, Any]] = []
     async with GatewayClient(gateway) as client:
@@ -146,7 +151,10 @@ async def restore(
 
 
 async def _held(source: str, genesis_hash: str | None) -> list[Directory]:
-    """Returns the directories of a source, oldest first; one that is alone in a file is for the node to check."""
+    """Return the membership directories of a source, oldest first.
+
+    A file that contains a single directory is returned unverified, and the receiving node verifies it.
+    """
     alone = _alone(Path(source))
     if alone is not None:
         return [alone]
@@ -155,7 +163,7 @@ async def _held(source: str, genesis_hash: str | None) -> list[Directory]:
 
 
 def _alone(path: Path) -> Directory | None:
-    """Returns the directory that a file holds, None when it holds something else."""
+    """Return the membership directory in a file, or None if ``path`` is not a file that contains just one."""
     if not path.is_file():
         return None
     with path.open("rb") as file:
@@ -166,7 +174,11 @@ def _alone(path: Path) -> Directory | None:
 
 
 async def _restored(client: GatewayClient, directory: Directory, *, wait: bool) -> str:
-    """Submits a directory and returns its status; with ``wait`` once a block has it, since the next one needs that."""
+    """Submit a membership directory for restore, and return the status that the node reports.
+
+    With ``wait``, poll until a block includes it, because the node accepts the next epoch only then. Raises TimedOut if
+    no block includes it in time.
+    """
     until = time.monotonic() + BLOCK_SECONDS
     while True:
         status = str((await client.publish_directory(directory, restore=True))["status"])
@@ -181,7 +193,10 @@ async def _restored(client: GatewayClient, directory: Directory, *, wait: bool) 
 async def _proven(
     place: str, genesis_hash: str | None, height: int | None = None
 ) -> tuple[ChainLinks, VerificationReport]:
-    """Returns the verified chain at a height, the newest by default; what comes before a signed snapshot is skipped."""
+    """Verify the chain at ``location`` up to ``height`` (default: the latest), and return it with the report.
+
+    Blocks before the nearest signed snapshot are skipped.
+    """
     async with open_source(place) as source:
         verifier = Verifier(await source.genesis(), trusted_genesis=genesis_hash)
         tip = await source.tip()

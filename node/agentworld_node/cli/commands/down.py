@@ -20,7 +20,10 @@ async def down(
     world: Annotated[str | None, typer.Argument(help="The World's name; not needed when one runs here.")] = None,
     data: Data = None,
 ) -> Answer:
-    """Stop a world that runs on this machine; its data stays, and `agentworld up` goes on with it."""
+    """Stop a world that runs on this machine.
+
+    Its data is kept, and `agentworld up` resumes it.
+    """
     folder = named_folder(world, data) if world else data or only_running()
     says = f"stopped; start it again with: agentworld up {words_for(folder)}"
     if not await stop_world(folder):
@@ -31,7 +34,10 @@ async def down(
 
 
 def _lacks_in_bucket(folder: Path) -> str:
-    """Returns what the nodes of a stopped world have said last of their bucket; empty when one has put all there."""
+    """Return the warning about an incomplete bucket backup that a stopped world's nodes logged last.
+
+    Returns an empty string if no node logged one, or if any node logged that the backup is complete.
+    """
     said = [last_line(file).partition("the bucket ") for file in sorted(folder.glob("nodes/*/log"))]
     lacks = [f"the bucket {words}" for _, _, words in said if words.startswith("lacks ")]
     return lacks[0] if lacks and not any(words.startswith("has all ") for _, _, words in said) else ""

@@ -1,4 +1,8 @@
-"""Command ``effect``: effects that modules requested, and their receipts."""
+"""The ``agentworld effect`` commands, which list, show and settle effects.
+
+An effect is an operation outside the world that a module requests, such as sending mail. A worker performs it and
+settles it with a signed receipt.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ Intent = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of t
 
 @command(effects, "list")
 async def list_effects(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show the effects that wait for their receipts, as the node says."""
+    """List the effects that are waiting for a receipt, as reported by the node (not verified)."""
     async with GatewayClient(gateway) as client:
         found = [item.as_dict() for item in await waiting_effects(client)]
     columns = ["N", "Kind", "Module", "Capability", "Since height", "Until height"]
@@ -40,7 +44,7 @@ async def list_effects(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
 
 @command(effects)
 async def show(number: Intent, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show an effect that waits, with its parameters, which are checked against the hash in the state."""
+    """Show a pending effect and its parameters, which are verified against the hash in the state."""
     async with GatewayClient(gateway) as client:
         record = await read_effect(client, number)
         params = render(await read_params(client, number, record))
@@ -75,7 +79,10 @@ async def settle(
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Sign what became of an effect and bring it onto the ledger for the module. Each effect is settled once."""
+    """Sign the outcome of an effect, and submit it to the ledger for the module that requested it.
+
+    Each effect can be settled only once.
+    """
     given = _receipt(receipt)
     if key is None:
         async with GatewayClient(gateway) as client:
@@ -94,7 +101,10 @@ async def settle(
 
 
 def _receipt(text: str) -> dict[str, Any]:
-    """Returns the arguments that a receipt on the command line stands for; raises InvalidField."""
+    """Parse the JSON receipt from the command line into ``status``, ``result`` and ``cost_cents``.
+
+    Raises InvalidField if it is malformed.
+    """
     given: Value = parse(typed_text(text, field="RECEIPT"), field="RECEIPT")
     if not isinstance(given, dict) or not {"status", "result"} <= given.keys() <= {"status", "result", "cost_cents"}:
         raise InvalidField("must be an object of status, result and maybe cost_cents", field="RECEIPT", value=text)

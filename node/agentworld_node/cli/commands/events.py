@@ -19,13 +19,13 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption
 from agentworld_node.cli.output import errors, value_text
 
 _COLUMNS = ("height", "time_ms", "event")
-"""What a table has of every event."""
+"""The columns that every event has."""
 _FORMULA = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
-"""How a text begins that a spreadsheet would compute, which may pass over blanks and line breaks before."""
+"""Characters that make a spreadsheet evaluate a cell as a formula, even after leading whitespace."""
 
 
 class Rows(StrEnum):
-    """The forms of a table for other programs."""
+    """The output formats of ``agentworld events``."""
 
     csv = "csv"
     excel = "excel"
@@ -47,11 +47,13 @@ async def events(
         typer.Option("--output", "-o", help="A table, the same for Excel, or a JSON object a line."),
     ] = Rows.csv,
 ) -> None:
-    """Print what has happened as a table, for a spreadsheet or a notebook, and end.
+    """Print past events as a table for a spreadsheet or notebook, and exit.
 
-    Each event has a row with its height, time and name, and a column for everything that is said about it. Text that a
-    spreadsheet would take for a formula begins with an apostrophe, and control characters are written out; in JSON all
-    text is as it was said. If a field is named height, time_ms or event, the hidden column gets the prefix world_.
+    Each event is one row with its height, time and name, and one column for each of its fields. If a field is itself
+    named height, time_ms or event, the standard column of that name gets the prefix world_.
+
+    In CSV, control characters are escaped, and text that a spreadsheet would evaluate as a formula is prefixed with an
+    apostrophe. JSON output contains all text unchanged.
     """
     is_head = to.upper() == "HEAD"
     if not is_head and not (to.isascii() and to.isdecimal() and start <= int(to) < 2**63):
@@ -67,13 +69,13 @@ async def events(
         return
     names = list(dict.fromkeys([*_COLUMNS, *(name for row in rows for name in row)]))
     if output is Rows.excel:
-        sys.stdout.write("\ufeff")  # without it, Excel takes UTF-8 for another encoding
+        sys.stdout.write("\ufeff")  # Excel needs the byte order mark to recognize UTF-8.
     writer = csv.writer(sys.stdout, lineterminator="\n")
     writer.writerow(map(_cell, names))
     writer.writerows([_cell(row[name]) if name in row else "" for name in names] for row in rows)
 
 
 def _cell(value: Any) -> str:
-    """Returns a value as a cell of a table for spreadsheets, in which text of agents stays text."""
+    """Format a value as a CSV cell, escaping text that a spreadsheet would evaluate (CSV injection)."""
     text = visible(value_text(value, limit=None))
     return f"'{text}" if isinstance(value, str) and value.lstrip().startswith(_FORMULA) else text

@@ -1,4 +1,7 @@
-"""Command ``evidence``: proofs of equivocation, listed, saved, submitted and checked."""
+"""The ``agentworld evidence`` commands, which list, save and verify proofs of equivocation.
+
+A validator equivocates when it signs two conflicting messages in the same round. The pair of messages is the proof.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ evidence_app = command_group("evidence", "Proofs that a validator voted twice.")
 
 @command(evidence_app, "list")
 async def list_evidence(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """List the proofs that a node holds."""
+    """List the equivocation proofs that a node has stored."""
     async with GatewayClient(gateway) as client:
         found = [_facts(item) for item in (await client.evidence()).items]
     columns = ["Validator", "Height", "Round", "Phase", "One vote", "Other vote", "Evidence"]
@@ -50,7 +53,10 @@ async def show_evidence(
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show one proof; with --save keep it in a file that `agentworld evidence check` needs no node for."""
+    """Show one equivocation proof.
+
+    With --save, write it to a file that `agentworld evidence check` can verify offline.
+    """
     async with GatewayClient(gateway) as client:
         matching = [item for item in (await client.evidence()).items if evidence_id(item).startswith(evidence)]
         if len(matching) != 1:
@@ -93,10 +99,12 @@ async def check_evidence(
         ),
     ] = None,
 ) -> Answer:
-    """Check both signatures of a proof, and that the votes contradict each other, without believing any node.
+    """Verify both signatures of a proof and that the votes conflict, without trusting any node.
 
-    A saved file brings the directories that say whose keys they are. For a proof of a status they are read from a
-    source, or the validator's public keys are given. Exit code 4 when it does not prove what it says.
+    A file written by `evidence show --save` contains the membership directories that identify the validator's keys. A
+    proof copied from a status does not, so it needs either --source or the validator's --public-key.
+
+    Exits with code 4 if the proof is invalid.
     """
     if genesis is not None:
         check_hash(genesis, field="--genesis-hash")
@@ -124,7 +132,7 @@ async def check_evidence(
 
 
 def _check_options(found: Equivocation | EvidenceFile, given: Mapping[str, bool]) -> None:
-    """Raises InvalidField unless exactly one thing says whose keys the messages are signed with."""
+    """Raise InvalidField unless the validator's keys come from exactly one place: the file or one option."""
     if isinstance(found, EvidenceFile):
         for option in ("--public-key", "--source"):
             if given[option]:
@@ -167,7 +175,7 @@ def _write(path: Path, data: bytes) -> None:
         raise InvalidField(f"cannot be written: {error}", field="--save", value=path) from error
 
 
-# Evidence from files and nodes, and the keys to check it with.
+# Reading and verification of proofs.
 
 FILE_LIMIT = 64 * 1024 * 1024
 
@@ -180,15 +188,18 @@ _REMEDY = "give what a status holds in evidence[].proof, or a file of `agentworl
 
 
 def read_proof(path: Path) -> Equivocation | EvidenceFile:
-    """Returns what a file, or with ``-`` standard input, holds as bytes or as their base64; InvalidField otherwise."""
-    # Text takes a third more than the bytes that it stands for.
+    """Read a proof, in binary or base64, from a file or from standard input (``-``).
+
+    Raises InvalidField if the input is not a proof.
+    """
+    # Base64 is a third larger than the binary form, so the file may exceed the limit for the proof itself.
     data = read_file(path, field="FILE", most=2 * FILE_LIMIT)
     if not data.strip():
         raise InvalidField("is empty", field="FILE", value=path, remedy=_REMEDY)
     try:
         text = decode_text(data, field="FILE")
     except InvalidField:
-        text = ""  # the first byte of an encoded message is none of a text
+        text = ""  # A binary proof never starts with valid text.
     try:
         encoded = base64.b64decode("".join(text.split()), validate=True) if text else data
     except ValueError as error:
@@ -203,7 +214,10 @@ def read_proof(path: Path) -> Equivocation | EvidenceFile:
 
 
 async def with_directories(proof: Equivocation, source: WorldSource) -> EvidenceFile:
-    """Returns the proof with all that the source has to check it by; what the source says is not checked here."""
+    """Bundle a proof with the genesis and the membership directories that are needed to verify it.
+
+    The data from ``source`` is not verified here.
+    """
     genesis = await source.genesis()
     epochs = range(genesis.directory.epoch + 1, proof.first.directory_epoch + 1)
     directories = [await source.directory(epoch) for epoch in epochs]
@@ -211,7 +225,7 @@ async def with_directories(proof: Equivocation, source: WorldSource) -> Evidence
 
 
 def keys_of(texts: Sequence[str]) -> list[KeyEntry]:
-    """Returns the public keys that were given as 64 hex digits each."""
+    """Parse public keys of 64 hex digits each, or raise InvalidField."""
     for text in texts:
         if not _PUBLIC_KEY.fullmatch(text):
             remedy = "give 64 hex digits, as status.publicKey of a MembershipKey has them"
@@ -220,7 +234,7 @@ def keys_of(texts: Sequence[str]) -> list[KeyEntry]:
 
 
 def check_under_keys(proof: Equivocation, keys: Sequence[KeyEntry]) -> None:
-    """Raises a typed error unless these keys signed both messages, and the two contradict each other."""
+    """Raise an AgentWorldError unless ``keys`` signed both messages of the proof and the messages conflict."""
     given = {key.key_id for key in keys}
     for signed in (proof.first, proof.second):
         if signed.key_id not in given:
@@ -231,7 +245,10 @@ def check_under_keys(proof: Equivocation, keys: Sequence[KeyEntry]) -> None:
 
 
 def _directory_of(proof: Equivocation, keys: Sequence[KeyEntry]) -> Directory:
-    """Returns an unsigned directory of these keys alone; good for this one check."""
+    """Build an unsigned membership directory that lists only the accused validator with ``keys``.
+
+    It is only good for verifying this proof.
+    """
     member = Member(member_id=offender_of(proof), peer_id="", keys=tuple(keys), weight=1, roles=())
     return Directory(
         world_id=proof.first.world_id,

@@ -27,9 +27,10 @@ async def export(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Write a world up to a height into one archive, replaying it, so that only what is right is exported.
+    """Export a world up to a height into one archive.
 
-    The archive is a plain tar file with fixed bytes: the same blocks and certificates give the same hash.
+    Every block is replayed, so only a valid history is exported. The archive is a plain, reproducible tar file: the
+    same blocks and certificates always give the same hash.
     """
     async with open_source(source or gateway) as place:
         with progress_bar("exporting") as advance:

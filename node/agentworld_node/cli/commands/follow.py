@@ -1,4 +1,4 @@
-"""Commands ``follow`` and ``events``: what happens in plain words, and what has happened as a table."""
+"""The ``agentworld follow`` command."""
 
 from __future__ import annotations
 
@@ -37,11 +37,13 @@ async def follow(
     gateways: GatewaysOption = [DEFAULT_GATEWAY],  # noqa: B006 - typer copies it
     output: OutputOption = Output.table,
 ) -> None:
-    """Print blocks and their events, from the newest one on, as they are committed, until interrupted.
+    """Print blocks and their events as they are committed, starting at the latest block, until interrupted.
 
-    A block is made when an agent acts, or time passes for a module. When the gateway restarts or goes away, it goes on
-    where it was, there or at the next gateway, and says so on standard error. With --agent or --kind, blocks without
-    such events are left out, and are not counted. With --no-follow or --to it ends, as scripts need it.
+    A block is created when an agent acts or a module's timer fires. If the gateway restarts or becomes unreachable, the
+    command resumes where it left off, at the same or the next gateway, and reports that on standard error.
+
+    With --agent or --kind, blocks without matching events are skipped and do not count toward --count. In scripts, use
+    --no-follow or --to so that the command exits.
     """
     if to is not None and to < (start or 1):
         raise InvalidField("is before --from", field="--to", value=to)

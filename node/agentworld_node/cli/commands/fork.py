@@ -1,4 +1,4 @@
-"""Command ``fork``: a world of one's own that goes on from any height of any world."""
+"""The ``agentworld fork`` command, which creates a new world from the state of another at any height."""
 
 from __future__ import annotations
 
@@ -70,15 +70,17 @@ async def fork(
     region: Region = "",
     genesis_hash: GenesisHash = None,
     data: Annotated[
-        Path | None,  # AGENTWORLD_DATA, where it is set, is the other world
+        Path | None,  # No envvar: if AGENTWORLD_DATA is set, it names the original world.
         typer.Option("--data", "-d", metavar="FOLDER", help="Its folder; default: ~/.local/share/agentworld/NAME."),
     ] = None,
 ) -> Answer:
-    """Begin another future: make a world of your own that goes on from any height of any world.
+    """Create a new world on this machine that continues from any height of another world.
 
-    It has new keys and another name, so nothing that happens in one of them counts in the other. Agents, objects and
-    the state of modules come along, and agents act on with the keys that they have. What is taken is verified as by
-    `agentworld verify`. `agentworld up` then starts it, and `agentworld compare` shows where both part.
+    The fork has new keys and a different name, so actions and blocks of one world are not valid in the other. Agents,
+    objects and module state are copied, and agents keep their keys. The copied state is verified as in `agentworld
+    verify`.
+
+    Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
     """
     check_id(name, field="--as")
     parameters = parameters_of(module or [], settings)
@@ -104,6 +106,7 @@ async def fork(
 
 
 def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]]) -> Answer:
+    """Return the command's result: the fork's origin, its modules, and how to start it."""
     port = "" if is_free(8080) else " --port 0"
     modules = [module_label(manifest) for manifest in new]
     replaced = {manifest["module_id"] for manifest in new}
@@ -146,12 +149,12 @@ def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]
 async def _opened(
     place: str, bucket: str | None, files: list[Path], region: str, genesis_hash: str | None
 ) -> AsyncIterator[WorldSource]:
-    """Yields the world to go on from: in a bucket if one is named, else as other commands find it."""
+    """Open the world to fork: in ``bucket`` if it is set, and otherwise at the address or path ``location``."""
     if bucket is None:
         async with open_source(place) as source:
             yield source
         return
-    from agentworld_node.cli.bucket_restore import open_bucket  # what reads buckets is slow to import
+    from agentworld_node.cli.bucket_restore import open_bucket  # The bucket client is slow to import.
 
     async with open_bucket(bucket, documents_in(files), region=region, genesis_hash=genesis_hash) as (found, _):
         yield found

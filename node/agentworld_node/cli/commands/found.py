@@ -50,10 +50,11 @@ def found(
     detach: Detach = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Found a world with the parties of these cards, yours among them, and run your part of it.
+    """Found a shared world with the parties of the given cards, including yours, and run your nodes.
 
-    It prints an invitation for the others, and waits until enough of them have signed the genesis by joining. Where no
-    card is of this machine, it writes the genesis for `agentworld governance sign`.
+    The command prints an invitation for the other parties, and waits until enough of them have joined and signed the
+    genesis. If none of the cards belongs to this machine, it only writes the genesis to a file, to be signed with
+    `agentworld governance sign`.
     """
     given = [given_card(item) for item in cards]
     make = _genesis_maker(check_id(world, field="WORLD"), given, threshold, filename or [])
@@ -69,7 +70,7 @@ def found(
         )
         return prepared(draft, None)
     with open_party(None, folder, [], new=True) as party:
-        # The invitation that was sent before an interruption stays good.
+        # After an interruption, reuse the stored genesis so that the invitation that was already sent stays valid.
         if begun := party.home.unsigned().get(draft.file_name):
             copy = read_draft(begun, file=draft.file_name)
             draft = copy if same_document(copy, make(cast("Genesis", copy.document).created_at_ms)) else draft
@@ -87,7 +88,10 @@ def found(
 
 
 def _folder_of(cards: Sequence[Card], data: Path | None) -> Path | None:
-    """Returns the folder of the first party here that one of the cards is of."""
+    """Return the directory of the first local party that one of ``cards`` belongs to, or None.
+
+    If ``data`` is set, only that directory is considered, and InvalidField is raised if no card belongs to it.
+    """
     folders = [data] if data else [world.folder for world in local_worlds()]
     held = {signer.key_id: folder for folder in folders for signer in WorldFolder(folder).all_signers()}
     found = next((held[card.governance.key_id] for card in cards if card.governance.key_id in held), None)
@@ -99,7 +103,10 @@ def _folder_of(cards: Sequence[Card], data: Path | None) -> Path | None:
 def _genesis_maker(
     world_id: str, cards: Sequence[Card], threshold: int | None, files: Sequence[Path]
 ) -> Callable[[int], Draft]:
-    """Returns what makes the genesis of a time; manifests and modules are read once."""
+    """Return a function that builds the unsigned genesis for a given creation time in milliseconds.
+
+    The manifests and modules are read only once.
+    """
     reading = read_manifests(files) if files else parse_documents([("", empty_world_manifest(world_id))])
     worlds = [item for item in reading.given if isinstance(item.resource, World)]
     if len(worlds) != 1:

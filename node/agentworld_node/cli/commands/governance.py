@@ -1,4 +1,8 @@
-"""Command ``governance``: directories and revocations that several people sign, also without a network."""
+"""The ``agentworld governance`` commands, which prepare, sign and submit governance documents.
+
+A membership directory or a revocation may need the signatures of several key holders. It is passed around as a file,
+and signing works offline.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ async def revoke(
     out: Out = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Write the revocation of a key."""
+    """Prepare the revocation of a key, as a file to be signed."""
     latest = await latest_directory(gateway)
     statement = Revocation(
         world_id=latest.world_id,
@@ -77,9 +81,9 @@ async def directory(
     out: Out = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Write the next epoch of the directory, with other governance keys or another threshold.
+    """Prepare the next epoch of the membership directory, with different governance keys or a different threshold.
 
-    A world that is run from manifests goes back to what they say: there, change the manifests instead.
+    If the world is run from manifests, edit the manifests instead. Otherwise the world reverts to the values in them.
     """
     latest, gone = await latest_directory(gateway), remove or []
     for key_id in gone:
@@ -105,9 +109,9 @@ async def admit(
     out: Out = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Write the next epoch of a shared world, with one more party.
+    """Prepare the next epoch of a shared world, with an additional party.
 
-    It counts when enough parties have signed it, and the newcomer has joined and caught up.
+    The epoch becomes active when enough parties have signed it and the new party has joined and caught up.
     """
     new, latest = given_card(card), await latest_directory(gateway)
     if not is_shared(latest):
@@ -136,14 +140,21 @@ async def remove(
     out: Out = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Write the next epoch without a party or a validator. Those that your own manifests name leave by these."""
+    """Prepare the next epoch of the membership directory, without a party or validator.
+
+    To remove a validator that your own manifests define, edit the manifests instead.
+    """
     latest = await latest_directory(gateway)
     changes = dataclasses.replace(without(latest, name), reason=f"remove {', '.join(name)}"[:256])
     return _proposed(latest, _with_threshold(latest, changes, threshold), out)
 
 
 def _with_threshold(latest: Directory, changes: DirectoryChanges, given: int | None) -> DirectoryChanges:
-    """Returns a change of parties with a threshold: a majority stays one, and any other number stays while it can."""
+    """Return ``changes`` with the governance threshold set to ``requested``, or else to a default.
+
+    In a shared world, a threshold that was a majority stays a majority of the new set of keys. Any other threshold is
+    kept, but capped at the number of keys.
+    """
     count, before = len(list(changes.governance or ())), latest.governance_threshold
     is_majority = is_shared(latest) and before == majority(len(latest.governance))
     usual = majority(count) if is_majority else min(before, count)
@@ -151,6 +162,7 @@ def _with_threshold(latest: Directory, changes: DirectoryChanges, given: int | N
 
 
 def _proposed(latest: Directory, changes: DirectoryChanges, out: Path | None) -> Answer:
+    """Build and validate the next membership directory, and write it to a file to be signed."""
     proposed = next_directory(latest, changes, now_ms=unix_ms())
     if is_shared(latest):
         proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + WAITS_MS)
@@ -171,10 +183,10 @@ def sign(
     ] = None,
     output: OutputOption = Output.table,
 ) -> Answer:
-    """Show what a document says, and add your signature to it. It needs no network.
+    """Show a governance document and add your signature to it. This works offline.
 
-    Of several copies, the first gets the signatures of all. A complete genesis stays unchanged, because another
-    signature would change its hash.
+    If you give several copies, the signatures of all are merged into the first. A complete genesis is left unchanged,
+    because another signature would change its hash.
     """
     draft = _read(file)
     signers = [key_files.load(key)] if key else _keys_here(draft, file[0])
@@ -189,7 +201,11 @@ def sign(
 
 
 def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
-    """Returns the keys for a document of the party in whose folder it lies, else of the one party of this machine."""
+    """Return the keys with which a party on this machine can sign a draft of a shared world.
+
+    If ``file`` is in a party's own directory of unsigned documents, only that party is considered. Raises InvalidField
+    unless exactly one party can sign.
+    """
     folders = [world.folder for world in local_worlds()] if draft.is_shared else []
     folders = [folder for folder in folders if unsigned_dir(folder) == file.absolute().parent] or folders
     held = [[one for one in WorldFolder(folder).all_signers() if draft.may_sign(one.key_id)] for folder in folders]
@@ -202,10 +218,11 @@ def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
 
 @command(governance_app)
 async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Hand a document in: to a node, or, while it lacks signatures, to where a world of this machine keeps it.
+    """Submit a governance document to its world.
 
-    In a shared world the nodes carry it to all parties. In another the exit code is 1 when it lacks signatures and its
-    world runs elsewhere.
+    A directory or revocation with enough signatures is sent to a node. In a shared world, one that is partly signed is
+    forwarded by the nodes to all parties. Any other document, including a genesis, is stored in the directory of the
+    world on this machine; if the world runs elsewhere, the command exits with code 1.
     """
     draft = _read(file)
     if not draft.lacks() and not isinstance(draft.document, Genesis):
@@ -228,7 +245,9 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
         async with GatewayClient(gateway) as client:
             await client.offer_draft(draft.document)
         if folder is not None:
-            write_draft(place, draft)  # nodes forget it in a minute, and without a quorum no home takes it from them
+            # Nodes forget a draft after a minute, and without a quorum no supervisor or operator fetches it from them.
+            # We therefore also store it locally.
+            write_draft(place, draft)
         return draft_answer(draft, file[0], "offered")
     draft = write_draft(place, draft)
     if folder is None:
@@ -244,7 +263,10 @@ def _public_key(text: str) -> bytes:
 
 
 def _read(files: Sequence[Path]) -> Draft:
-    """Returns the document of the first file, with the signatures of all."""
+    """Read copies of one document, and return it with the signatures of all copies merged.
+
+    Raises InvalidField if the files are different documents, or separately completed copies of a shared genesis.
+    """
     first, *copies = (read_draft(read_file(path), file=str(path)) for path in files)
     for path, copy in zip(files[1:], copies, strict=True):
         if not same_document(first, copy):

@@ -1,4 +1,4 @@
-"""The ``head`` command."""
+"""The ``agentworld head`` command."""
 
 from __future__ import annotations
 

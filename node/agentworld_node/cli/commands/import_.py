@@ -24,10 +24,13 @@ async def import_(
     ],
     genesis_hash: GenesisHash = None,
 ) -> Answer:
-    """Make the data folder of a node from an archive; everything is verified and replayed before it is put in place.
+    """Create a node's data directory from an archive.
 
-    `inspect`, `verify`, `diff` and `export` read it. It has no keys and no votes, so a validator that starts from it
-    first recovers its votes from the other members. If the command is interrupted, run it again: it resumes.
+    Everything is verified and replayed before the directory is put in place. The `inspect`, `verify`, `diff` and
+    `export` commands can read the result. It contains no keys and no vote record, so a validator that starts from it
+    first recovers its votes from the other members.
+
+    If the command is interrupted, run it again to resume.
     """
     with progress_bar("importing") as advance:
         report = await import_archive(file, data, trusted_genesis=genesis_hash, sandbox=new_sandbox(), progress=advance)

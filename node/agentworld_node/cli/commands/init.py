@@ -17,7 +17,10 @@ from agentworld_node.cli.world_choice import DEFAULT_NAME, FILE, TEMPLATE
 
 @command(app)
 def init(world: Annotated[str, typer.Argument(help="The name of the World.")] = DEFAULT_NAME) -> Answer:
-    """Write world.yaml, the manifests of a small world, into the current folder, to edit them and run them."""
+    """Write world.yaml, the manifests of a minimal world, to the current directory.
+
+    Edit the file as needed, and start the world with `agentworld up`.
+    """
     path = Path(FILE).absolute()
     text = TEMPLATE.format(name=check_id(world, field="WORLD"))
     try:

@@ -1,4 +1,4 @@
-"""Command ``inspect``: one object of a world with its proof."""
+"""The ``agentworld inspect`` commands, which show one item of a world together with the checks that prove it."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def state(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show the value under a state key."""
+    """Show the value of a state key."""
     return await _value(source or gateway, genesis_hash, key, height)
 
 
@@ -83,9 +83,10 @@ async def rows(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """List the tables of modules, or the rows of one table in the order of their keys.
+    """List the tables of modules, or the rows of one table in key order.
 
-    Of the newest state a node proves no list, but each row: inspect state row/MODULE/TABLE/KEY.
+    For the latest state, a node cannot prove a listing. It can prove a single row: `inspect state
+    row/MODULE/TABLE/KEY`.
     """
     if module:
         check_id(module, field="module")
@@ -153,7 +154,7 @@ async def receipt(
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show what became of an action."""
+    """Show the receipt of an action, which records its result."""
     async with _inspector(source or gateway, genesis_hash) as inspector:
         found = await inspector.receipt(action_id)
     facts = {name: value for name, value in found.items() if name not in ("action", "proof")}
@@ -214,10 +215,12 @@ async def _inspector(place: str, genesis_hash: str | None) -> AsyncIterator[Insp
 
 
 def _rows(items: list[dict[str, Any]], *names: str) -> list[list[object]]:
+    """Return one table row for each of ``items``, with the values of the fields ``names``."""
     return [[item[name] for name in names] for item in items]
 
 
 async def _value(place: str, genesis_hash: str | None, key: str, height: int | None) -> Answer:
+    """Fetch and verify the value of a state key, and return it as the command's result."""
     async with _inspector(place, genesis_hash) as inspector:
         found = await inspector.state(key, height=height)
     value = render(decode_value(bytes.fromhex(found["value_cbor"])))
@@ -229,7 +232,7 @@ async def _value(place: str, genesis_hash: str | None, key: str, height: int | N
 
 @contextmanager
 def _named(what: str) -> Iterator[None]:
-    """Says what is not there by the name that people have for it."""
+    """Add ``label``, such as "agent ada", to the message of a NotFound error for a state key."""
     try:
         yield
     except NotFound as error:
@@ -239,12 +242,12 @@ def _named(what: str) -> Iterator[None]:
 
 
 def _whole_text(value: Any) -> str:
-    """Returns a value as ``module run`` shows it, but bytes alone as their digits."""
+    """Format a value without truncation, as JSON or, for a byte string, as plain hex digits."""
     return str(value[HEX]) if isinstance(value, dict) and value.keys() == {HEX} else value_text(value, limit=None)
 
 
 def _proved(found: dict[str, Any], show: Callable[[], None]) -> Answer:
-    """Returns the answer that also says what proves it."""
+    """Return a result that calls ``show`` and then lists the checks that prove ``document``."""
 
     def for_people() -> None:
         show()

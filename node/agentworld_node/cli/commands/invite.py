@@ -17,7 +17,11 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway
 
 @command(app)
 async def invite(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Print the invitation to a shared world: which one it is, and where. It is no secret, and admits nobody."""
+    """Print the invitation to a shared world.
+
+    The invitation identifies the world and lists its addresses. It is not secret, and does not by itself make anyone a
+    member.
+    """
     async with GatewayClient(gateway) as client:
         directory, status = await client.directory(), await client.status()
     if not is_shared(directory):

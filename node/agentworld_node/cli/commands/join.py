@@ -54,10 +54,13 @@ def join(
     detach: Detach = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Run your part of a shared world, and of no other than the invitation names.
+    """Join the shared world that an invitation identifies, and run your nodes.
 
-    It lists the founders, and which have signed or voted. As a founder you sign its genesis. Else you follow the
-    world and get a card, and your validator votes once the others have admitted that.
+    The command accepts no other world than the one in the invitation. It lists the founders and shows which of them
+    have signed or voted.
+
+    If you are a founder, you sign the genesis. Otherwise your node follows the world and the command writes your card;
+    your validator starts voting once the other parties have admitted that card.
     """
     invited = read_invitation(" ".join(invitation), field="INVITATION")
     if replace_genesis:
@@ -92,7 +95,10 @@ def join(
 
 
 def _replace_genesis(party: Party, invitation: Invitation) -> None:
-    """Switch a party to a copy of its genesis with other signatures. The replaced files are kept."""
+    """Replace a party's genesis with the invitation's copy, which differs only in its signatures.
+
+    The replaced files are moved to a backup directory.
+    """
     home, old = party.home, party.home.genesis()
     if old is None:
         raise InvalidField("has no genesis to replace", field=str(home.folder), remedy="leave --replace-genesis out")

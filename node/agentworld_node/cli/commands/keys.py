@@ -1,4 +1,4 @@
-"""Command ``keys``: generate and show key files, list trusted keys."""
+"""The ``agentworld keys`` commands, which generate and show key files and list a world's trusted keys."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def generate(
     file: Annotated[Path, typer.Argument(help="The file to write (PKCS#8 PEM, mode 0600).")],
     force: Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")] = False,
 ) -> Answer:
-    """Make a new Ed25519 key."""
+    """Generate a new Ed25519 key."""
     signer = key_files.generate()
     key_files.save(signer, file, overwrite=force)
     return _public_half(signer, file)
@@ -30,14 +30,15 @@ def generate(
 
 @command(keys_app)
 def show(file: Annotated[Path, typer.Argument(help="A private key file.")]) -> Answer:
-    """Show the public half of a key file."""
+    """Show the key ID and the public key of a private key file."""
     return _public_half(key_files.load(file), file)
 
 
 @command(keys_app, "list")
 async def list_keys(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """List the keys that a world's latest directory trusts, and those that are revoked."""
-    from agentworld_client.gateway import GatewayClient  # here, since it takes longer to import than a key to make
+    """List the trusted and the revoked keys in a world's latest membership directory."""
+    # Importing the client takes longer than generating a key, so only this command imports it.
+    from agentworld_client.gateway import GatewayClient
 
     async with GatewayClient(gateway) as client:
         directory = await client.directory()
@@ -58,6 +59,6 @@ def _public_half(signer: Ed25519Signer, file: Path) -> Answer:
         "public_key": signer.public_key.hex(),
         "peer_id": peer_id_of(signer.public_key),
     }
-    # Only nodes have a use for their peer id.
+    # The peer ID matters only for nodes, so it appears only in JSON output.
     shown = [(name.replace("_", " "), facts[name]) for name in facts if name != "peer_id"]
     return Answer(facts, lambda: print_pairs("Key", shown))

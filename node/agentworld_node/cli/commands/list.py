@@ -9,7 +9,7 @@ from agentworld_node.cli.output import print_rows
 
 @command(app, "list")
 def list_worlds() -> Answer:
-    """List the worlds of this machine that you have run, and which of them run now."""
+    """List the worlds that you have run on this machine, and whether each is running."""
     worlds = local_worlds()
     rows = [(item.name, "running" if item.running else "stopped", item.gateway, item.folder) for item in worlds]
     return Answer(

@@ -1,4 +1,4 @@
-"""Commands ``mcp`` and ``records``: language models as agents, and what they have read and done."""
+"""The ``agentworld mcp`` command, which lets language models act as agents through the Model Context Protocol."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import errors, print_rows
 
 PATIENCE = 20
-"""Seconds for a gateway that does not answer, after which a model is told so."""
+"""How long to retry an unreachable gateway before the model receives an error."""
 
 
 @command(app)
@@ -53,10 +53,11 @@ async def mcp(
     gateway: Gateway = DEFAULT_GATEWAY,
     output: OutputOption = Output.table,
 ) -> None:
-    """Let language models live in a world, by the Model Context Protocol: they look, wait, speak and act.
+    """Run a Model Context Protocol (MCP) server through which language models act as agents.
 
-    Without --http it serves the client that has started it, on standard input and output. With --http it prints its
-    address and a token for each agent, and serves until it is interrupted. Agents that are new are registered.
+    The server offers tools to look, wait, speak and act. Without --http, it serves the client that started it, over
+    standard input and output. With --http, it prints its address and a token for each agent, and serves until
+    interrupted. New agents are registered automatically.
     """
     need_extra("mcp", "mcp")
     from agentworld_client.mcp.server import listen, serving, url_of
@@ -77,9 +78,10 @@ async def mcp(
             if listening is None:
                 await _print_renewed_tokens(found, output)
                 return
-        elif listening is not None and key is None:  # a key file may have a token from an earlier world
+        # With --key we skip this, because the key file may already have a token from an earlier world.
+        elif listening is not None and key is None:
             await asyncio.gather(*map(create_secret_if_new, found))
-        # A client on standard input waits for the answer to `initialize`, which must not depend on a commit.
+        # A stdio client waits for the response to `initialize`, which must not depend on a block being committed.
         server = await stack.enter_async_context(
             serving(
                 found,
@@ -101,7 +103,7 @@ async def mcp(
 
 
 async def _until_first_ends(work: asyncio.Task[None], following: asyncio.Task[None]) -> None:
-    """Wait until one of the tasks ends, then stop ``work``, and raise the error of a task that has failed."""
+    """Wait until either task ends, then stop ``server_task``. If the task that ended has failed, raise its error."""
     done, _ = await asyncio.wait([work, following], return_when=asyncio.FIRST_COMPLETED)
     work.cancel()
     await asyncio.wait([work])

@@ -1,4 +1,8 @@
-"""Command ``module``: check and run a module without a world."""
+"""The ``agentworld module`` commands.
+
+``build``, ``check``, ``run`` and ``compare`` work on files and need no world. ``publish``, ``deactivate`` and
+``rollback`` create governance proposals in a running world, and ``list`` and ``show`` read its modules.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +65,7 @@ _Call = Callable[[str, bytes], CallResult]
 
 
 class ModuleRunFailed(AgentWorldError):
-    """A module that was tried ended without a result."""
+    """A local test call of a module failed or returned an invalid result."""
 
     code = "module_call_failed"
 
@@ -72,9 +76,10 @@ def build(
     into: Annotated[Path | None, typer.Option("--into", metavar="FOLDER", help="Default: that of the script.")] = None,
     settings: Settings = None,
 ) -> Answer:
-    """Make a module of rules in Python: RULES.wasm, and its manifest RULES.json beside it.
+    """Compile Python rules into RULES.wasm, and write its manifest RULES.json next to it.
 
-    Of WebAssembly it makes a copy in another folder, with what RULES.description.json says as a part of the code.
+    If FILE is already WebAssembly, the command copies it to another directory and embeds RULES.description.json in the
+    code.
     """
     is_compiled = script.suffix.lower() == ".wasm"
     if is_compiled and (into or script.parent).resolve() == script.parent.resolve():
@@ -107,7 +112,7 @@ def build(
 
 @command(module_app)
 def check(file: ModuleFile, entry: Entry = "reduce") -> Answer:
-    """Tell whether a world would take this file as a module, and the hash that its manifest must name."""
+    """Check whether a world would accept this file as a module, and print the hash for its manifest."""
     from agentworld_sandbox import WasmSandbox
 
     code = read_code(file)
@@ -135,10 +140,11 @@ def run_module(
     ] = None,
     fuel: Annotated[int, typer.Option("--fuel", min=0, help="Fuel of the call.")] = 10_000_000,
 ) -> Answer:
-    """Call a module once and print its output, the fuel it used, or how it failed.
+    """Call a module once, and print its output and the fuel used, or the failure.
 
-    In a JSON input {"$hex": "00ff"} stands for bytes and {"$cbor": ...} for the bytes of an encoded value. A world is
-    such as {"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold": 5}}.
+    In JSON input, {"$hex": "00ff"} stands for bytes, and {"$cbor": ...} for the CBOR encoding of a value. The --world
+    file maps state keys to values, for example {"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold":
+    5}}.
     """
     given, around = _input(input_file, state, entry), ModuleWorld(world)
     result = _caller(read_code(file), fuel, around.reader())(entry, given)
@@ -162,9 +168,10 @@ def compare(
     entry: Entry = "reduce",
     items: Annotated[int, typer.Option("--items", min=1, max=4096, help="How many of the input to give it.")] = 100,
 ) -> Answer:
-    """Give the entry for batches the same input many times, and fail unless it answers what single calls answer.
+    """Check that a module's batch entry point returns the same outputs as single calls.
 
-    The fuel is 10,000,000 units, the most that a manifest can allow.
+    The same input is repeated --items times. Each call gets 10,000,000 units of fuel, the maximum that a manifest can
+    allow.
     """
     call = _caller(read_code(file), SYSTEM_LIMITS.max_gas)
     found = _compared(call, entry, given=_input(input_file, None), items=items)
@@ -172,7 +179,10 @@ def compare(
 
 
 def _caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
-    """Returns what calls an entry of the module with an input; ``world`` is what it reads."""
+    """Return a function that calls an entry point of the module in a sandbox, given its name and the input.
+
+    ``world`` is the state that the module can read. The function raises ModuleRunFailed if the call fails.
+    """
     from agentworld_sandbox.sandbox import MAX_OUTPUT_BYTES, WasmSandbox
 
     sandbox = WasmSandbox(max_fuel=fuel, names_functions=True)
@@ -191,9 +201,9 @@ def _caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
 
 
 def _compared(call: _Call, entry: str, *, given: bytes, items: int) -> dict[str, Any]:
-    """Gives the entry for batches so many of an input; says how many it has answered, and what that and calls cost.
+    """Call the batch entry point with ``items`` copies of an input, and compare its outputs with single calls.
 
-    Raises ModuleRunFailed unless the answers are those of as many calls of the entry itself.
+    Returns the number of outputs and the fuel used by each approach. Raises ModuleRunFailed if an output differs.
     """
     value = decode_value(given)
     kind = next((name for name in ("action", "event") if isinstance(value, dict) and name in value), None)
@@ -219,6 +229,7 @@ def _compared(call: _Call, entry: str, *, given: bytes, items: int) -> dict[str,
 
 
 def _input(file: Path, state: Path | None, entry: str = "") -> bytes:
+    """Return the encoded input of a call from a JSON or binary file, with the content of the ``state`` file added."""
     content = read_file(file, field="--input")
     is_json = _is_json(file, content)
     if not is_json and state is None:
@@ -232,12 +243,15 @@ def _input(file: Path, state: Path | None, entry: str = "") -> bytes:
             raise InvalidField("must be a map to hold a state", field="--input")
         value["state"] = read_file(state, field="--state") if state.exists() else b""
     elif entry == ENTRIES[REDUCER] and isinstance(value, dict):
-        value.setdefault("state", b"")  # as in the first call in a world
+        value.setdefault("state", b"")  # The first call in a world also gets an empty state.
     return encode_value(value)
 
 
 def _is_json(file: Path, content: bytes) -> bool:
-    """True for a JSON document by its name, or by its beginning: no encoded value that fits a call begins so."""
+    """Return whether an input file is JSON, judging by its suffix or first character.
+
+    No valid binary input of a call starts with a bracket or brace.
+    """
     if file.suffix.lower() == ".json":
         return True
     try:
@@ -247,6 +261,7 @@ def _is_json(file: Path, content: bytes) -> bool:
 
 
 def _keep_state(file: Path, output: bytes) -> None:
+    """Write the ``new_state`` field of a call's output to ``file``, if the output has one."""
     value = _decoded(output)
     if isinstance(value, dict) and isinstance(new_state := value.get("new_state"), bytes):
         try:
@@ -256,13 +271,14 @@ def _keep_state(file: Path, output: bytes) -> None:
 
 
 def _decoded(output: bytes) -> Value:
-    """Returns what the output encodes; bytes that are no deterministic encoding stay what they are."""
+    """Decode a call's output, or return the raw bytes if they are not deterministic CBOR."""
     try:
         return decode_value(output)
     except MalformedEncoding:
         return output
 
 
+# How many of the latest blocks ``module list`` searches for failed calls.
 RECENT_BLOCKS = 64
 
 
@@ -285,15 +301,15 @@ async def publish(
     ] = True,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Bring a module onto the ledger and propose it; an active one of its id is upgraded.
+    """Upload a module to the ledger, and propose to activate it or to upgrade the active module with its ID.
 
-    Nothing changes until the proposal is shadowed, approved and applied. Doing it again sends only what is missing. A
-    module that is identical to an earlier version is activated under that version, with the state as it is now.
+    Nothing changes until the proposal is shadowed (dry-run), approved and applied. If you run the command again, it
+    sends only the missing parts. A module that is identical to an earlier version is activated under that version, and
+    keeps the current state.
     """
     from agentworld_sandbox.event_checks import UnknownEventWarning
 
-    # Errors in the files are reported before anything is sent. The answer lists the subscriptions to unknown events,
-    # so the build must not warn about them too.
+    # Report errors in the files before anything is sent.
     with catch_warnings(action="ignore", category=UnknownEventWarning):
         module = read_module(file, manifest)
     module_id, warnings = module.manifest["module_id"], subscription_warnings([module.manifest])
@@ -310,7 +326,7 @@ async def publish(
         artifact = await governor.publish(module.code)
         number = await governor.propose(changes)
     if active is not None and active.version == published["version"]:
-        # The proposal is still made, so that a script can run the same four commands after every commit.
+        # We still create the proposal, so that a script can run the same four commands after every commit.
         warnings.append({"path": module_id, "message": f"{active.version} is already active, so nothing will change"})
     document: dict[str, Any] = {"artifact": artifact, "proposal": number}
     if version:
@@ -329,9 +345,9 @@ async def deactivate(
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Propose to deactivate a module, for example after its script was renamed. Its state and rows stay.
+    """Propose to deactivate a module, for example after its script was renamed.
 
-    Nothing changes until the proposal is shadowed, approved and applied.
+    Its state and rows are kept. Nothing changes until the proposal is shadowed (dry-run), approved and applied.
     """
     async with GatewayClient(gateway) as client:
         if await read_record(client, ActiveRecord, check_id(module, field="MODULE")) is None:
@@ -350,9 +366,10 @@ async def rollback(
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Propose to put a module back to the version and the state that it had before its version changed last.
+    """Propose to roll a module back to the version and state that it had before its last version change.
 
-    Nothing changes until the proposal is shadowed, approved and applied; its shadow says what would come back.
+    Nothing changes until the proposal is shadowed (dry-run), approved and applied. The shadow report shows which
+    version and state would be restored.
     """
     async with open_governor(gateway, key, agent) as governor:
         changes = {"rollback": [{"module_id": module, "reason": typed_text(reason, field="--reason")}]}
@@ -361,7 +378,7 @@ async def rollback(
 
 @command(module_app, "list")
 async def list_modules(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show the active modules of a world, what brought them in, and their failed calls of late, as the node says."""
+    """List the active modules with their origin and recent failed calls, as reported by the node (not verified)."""
     found = []
     async with GatewayClient(gateway) as client:
         active = await client.state_entries("active/")
@@ -389,12 +406,12 @@ def _print_modules(found: list[dict[str, Any]]) -> None:
 
 
 async def _failed_calls(client: GatewayClient) -> dict[str, list[dict[str, Any]]]:
-    """Returns by module what failed in the newest blocks: height, code and detail of each call, the newest last."""
+    """Return the failed calls in the latest blocks by module ID, oldest first, each with height, code and detail."""
     found: dict[str, list[dict[str, Any]]] = {}
     newest = (await client.status())["head"]["height"]
     if newest == 0:
         return found
-    # A node need not have all of these blocks, and the list of modules is of use without their failures, too.
+    # The node may not have all of these blocks. The module list is still useful without the failures.
     with suppress(GatewayError, GatewayUnreachable):
         async for block in client.events(max(1, newest - RECENT_BLOCKS + 1), to=newest):
             for event in block["events"]:

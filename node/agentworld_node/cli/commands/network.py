@@ -1,4 +1,4 @@
-"""Commands ``network``: the peers of a node, who has some content, and what is wrong between nodes."""
+"""The ``agentworld network`` commands, which show a node's peers, locate content and diagnose connectivity."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from agentworld_node.cli.output import console, print_rows
 
 ANSWER_SECONDS = 5.0
 DROPPED_PERCENT = 1
-"""Gossip makes up for fewer lost messages without a delay."""
+"""Gossip compensates for a lower percentage of dropped messages without a delay, so ``doctor`` ignores it."""
 
 network_app = command_group("network", "See who is connected, who has what, and what is wrong.")
 
 
 @command(network_app, "peers")
 async def peers(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show the peers of a node: who is connected, how fast they answer, and who is banned, until when and why.
+    """Show a node's peers with their connection state, latency, and any bans with their duration and reason.
 
     Clock is how far a validator's clock is ahead of this node's.
 
-    Strikes are wrong messages and answers of the last minutes. A ban counts for one kind of message, or for any
-    connection. Strangers lose their connection with three strikes in some ten minutes.
+    Strikes counts the invalid messages and responses of the last few minutes. A ban applies either to one kind of
+    message or to all connections. An unknown peer is disconnected after three strikes within about ten minutes.
     """
     async with await _client(node, gateway) as client:
         found = await client.peers()
@@ -64,10 +64,10 @@ async def providers(
     node: Node = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Show which nodes hold a block, module or other blob. Exit code 1 when none does.
+    """Show which nodes have a block, module or other blob.
 
-    The node behind the gateway asks its peers for the content itself, and looks for further nodes with a block or a
-    snapshot.
+    The node asks its peers for the content itself. For a block or a snapshot, it also looks up further nodes that have
+    it. Exits with code 1 if no node has the content.
     """
     content_hash = parse_hash(content_hash, field="HASH")
     async with await _client(node, gateway, seconds=60.0) as client:
@@ -88,7 +88,10 @@ def _print_providers(found: Mapping[str, Any]) -> None:
 
 @command(network_app, "doctor")
 async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Say what is wrong between a node and the others, and what to do. Exit code 1 when there is something."""
+    """Diagnose network problems between a node and its peers, and suggest fixes.
+
+    Exits with code 1 if there is a problem.
+    """
     async with await _client(node, gateway) as client:
         status, found = NodeStatus.from_json(await client.status()), await client.peers()
     wrong = list(findings(status, found))
@@ -106,18 +109,18 @@ async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answe
 
 @dataclass(frozen=True)
 class Finding:
-    """Something that is wrong, and what to do about it."""
+    """A network problem, and the suggested fix."""
 
     cause: str
     remedy: str
 
 
 def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yields what is wrong with the network of a node, as its status and its peers say; the worst comes first."""
+    """Yield the network problems that a node's status and peer report reveal, most severe first."""
     peers = found["peers"]
     connected = [peer for peer in peers if peer["connected"]]
     missing = [_name(peer) for peer in peers if peer["listed"] and not peer["connected"]]
-    unresolved = found.get("unresolved", ())  # older nodes do not say it
+    unresolved = found.get("unresolved", ())  # Older nodes do not report this field.
     if unresolved:
         says = f"no name server says anything about {', '.join(unresolved)}"
         yield Finding(says, "see that DNS works on the machine of this node; on Kubernetes, that its DNS pods run")
@@ -145,14 +148,14 @@ def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
 
 def _check_clocks(status: NodeStatus) -> list[Finding]:
     causes = [skew.describe_at(status.node_id) for skew in status.clock_skews]
-    # The clock of a 0.1.0 node is not measured, and shows only in the blocks that it proposes.
+    # The clock of a 0.1.0 node is not measured, so its skew shows only in the blocks that it proposes.
     if not causes and status.progress is not None and status.progress.state == CLOCKS_DIFFER:
         causes.append(status.progress.message)
     return [Finding(cause, clock_skew.REMEDY) for cause in causes]
 
 
 async def _client(node: str | None, gateway: str, *, seconds: float = ANSWER_SECONDS) -> GatewayClient:
-    # A node knows its peers at once, and who looks for what is wrong must not wait as well.
+    # A running node responds immediately. We do not retry, so that a user who is debugging does not wait.
     url = gateway if node is None else await node_url(node)
     return GatewayClient(url, patience=0, request_timeout=seconds)
 

@@ -1,4 +1,4 @@
-"""Command ``node``: one node in the foreground."""
+"""The ``agentworld node`` command, which runs one node in the foreground."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def node(
         typer.Option(
             "--drain-seconds",
             min=0,
-            envvar=DRAIN_VARIABLE,  # which an older node lets be, where it would refuse the option
+            envvar=DRAIN_VARIABLE,  # An older node ignores the variable, but would reject the option.
             help="After SIGTERM, go on serving for so long, with /readyz at 503, until load balancers know.",
         ),
     ] = 0,
 ) -> None:
-    """Run one node of a world: vote, order, store, serve, as its roles say.
+    """Run one node of a world, which votes, orders actions, stores blocks or serves clients according to its roles.
 
-    SIGTERM or Ctrl-C stops it cleanly: it hands the writer lease over and closes its files. Exit code 1 when it cannot
-    start or go on; the last line says why, and what to do.
+    SIGTERM or Ctrl-C stops the node cleanly: it hands over the writer lease and closes its files. Exits with code 1 if
+    the node cannot start or continue; the last line of output gives the reason and a fix.
     """
     raise typer.Exit(run_node(config, roles=roles, log_level=log_level, drain_seconds=drain_seconds))

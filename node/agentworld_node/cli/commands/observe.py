@@ -1,4 +1,4 @@
-"""Commands ``observe`` and ``show``: a node of one's own that follows a world from anywhere, or a recording of it."""
+"""The ``agentworld observe`` command, which follows a remote world with a local, read-only node."""
 
 from __future__ import annotations
 
@@ -57,13 +57,13 @@ async def observe(
     once: Annotated[bool, typer.Option("--once", help="End with a report when the newest block is reached.")] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Watch a world from anywhere, trusting nothing but the hash of its genesis.
+    """Follow a world from any machine, trusting only the hash of its genesis.
 
-    Fetches the genesis from a peer, checks signatures and certificates, follows the world, and serves its state and
-    events like any node, for `agentworld follow --gateway` and all other commands that read. Its address shows the
-    world in a browser. It takes no actions.
+    The command fetches the genesis from a peer, verifies signatures and certificates, and follows new blocks. It serves
+    the state and the events like any node, so `agentworld follow --gateway` and all other read-only commands work
+    against it, and its address shows the world in a browser. It does not accept actions.
     """
-    # Late, because it brings the network in, which takes its time.
+    # Imported lazily because the network libraries are slow to import.
     from agentworld_node import observer
 
     prepare_node_process()

@@ -1,4 +1,8 @@
-"""Commands ``module`` and ``proposal``: changes of modules and rules in a running world."""
+"""The ``agentworld proposal`` commands, which change the modules and settings of a running world.
+
+A proposal is created, shadowed (checked in a dry run), approved by a different agent, and applied. Each step is a
+signed action in the ledger.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,10 @@ async def create(
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Make a proposal: modules to register, upgrade, activate, deactivate, roll back, and a patch of the manifest."""
+    """Create a proposal from a JSON file.
+
+    A proposal can register, upgrade, activate, deactivate and roll back modules, and patch the world's manifest.
+    """
     async with open_governor(gateway, key, agent) as governor:
         return proposed_answer({"proposal": await governor.propose(read_object(changes, "CHANGES.json"))}, key, gateway)
 
@@ -69,10 +76,10 @@ async def propose_state_limit(
     agent: AgentOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Propose a new maximum size for the world's state. This also works when the state is full.
+    """Propose a new maximum size for the world's state.
 
-    Give every node about four times that much memory first. Nothing changes until the proposal is shadowed, approved
-    and applied.
+    This also works when the state is full. First give every node about four times that much memory. Nothing changes
+    until the proposal is shadowed (dry-run), approved and applied.
     """
     quantity = parse_quantity(size)
     if quantity is None or not is_valid_limit(int(quantity)):
@@ -94,7 +101,10 @@ async def propose_state_limit(
 async def shadow(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
-    """Have the world check a proposal without applying it, and show the report. Exit code 1 when it fails."""
+    """Check a proposal in a dry run, without applying it, and show the report.
+
+    Exits with code 1 if the check fails.
+    """
     async with open_governor(gateway, key, agent) as governor:
         report = await governor.shadow(number)
         changes = await governor.changes(number)
@@ -117,7 +127,10 @@ async def shadow(
 async def approve(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
-    """Approve a shadowed proposal of another agent; the keys together must reach the governance threshold."""
+    """Approve a shadowed proposal that another agent created.
+
+    The proposal is approved once the number of keys that signed it reaches the governance threshold.
+    """
     async with open_governor(gateway, key, agent, approves=number) as governor:
         try:
             await governor.approve(number)
@@ -134,7 +147,7 @@ async def approve(
 async def apply(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
-    """Put an approved proposal into force; it counts from the next block on."""
+    """Apply an approved proposal. It takes effect from the next block."""
     async with open_governor(gateway, key, agent) as governor:
         await governor.apply(number)
         return await _state(governor, number, key, gateway)
@@ -149,7 +162,7 @@ async def reject(
     reason: Annotated[str, typer.Option("--reason", "-r", help="Why; it becomes part of the ledger.")],
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Close a proposal for good, whatever state it is in, unless it has been applied."""
+    """Permanently reject a proposal that has not been applied."""
     async with open_governor(gateway, key, agent) as governor:
         await governor.reject(number, typed_text(reason, field="--reason"))
         return await _state(governor, number, key, gateway)
@@ -157,7 +170,7 @@ async def reject(
 
 @command(proposals, "list")
 async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show all proposals of a world, as the node says."""
+    """List all proposals of a world, as reported by the node (not verified)."""
     async with GatewayClient(gateway) as client:
         entries = await client.state_entries("proposal/")
         parties = key_names(await client.directory())
@@ -179,7 +192,10 @@ async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
 
 @command(proposals, "show")
 async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show a proposal: what it changes, its report, who approved it. A closed one shows no changes; its events do."""
+    """Show a proposal with its changes, its shadow report and its approvals.
+
+    The changes of a closed proposal are no longer shown; they can be found in its events.
+    """
     async with GatewayClient(gateway) as client:
         record = dataclasses.asdict(await read_proposal(client, number))
         changes = await read_changes(client, number)
@@ -202,7 +218,10 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
 
 
 def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
-    """Name the party whose key has signed. In a shared world, one party could give its agent another party's name."""
+    """Return a label for the signer of a proposal or approval, which includes its party in a shared world.
+
+    The agent ID alone could mislead, because one party can name its agent after another party.
+    """
     if not parties:
         return agent_id
     owner = f"party {parties[key_id]}" if key_id in parties else "a former key"
@@ -210,6 +229,7 @@ def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
 
 
 async def _state(governor: Governor, number: int, key: Path | None, gateway: str) -> Answer:
+    """Return the command's result: the current state of a proposal, and the next step."""
     record = await governor.proposal(number)
     directory = await latest_directory(gateway)
 
@@ -221,7 +241,7 @@ async def _state(governor: Governor, number: int, key: Path | None, gateway: str
 
 
 def _print_next(number: int, record: ProposalRecord, directory: Directory, *, key: Path | None, gateway: str) -> None:
-    """Prints the step that brings a proposal into force from where it is."""
+    """Print the next step that is needed to apply a proposal, given its current state."""
     if record.state == SHADOWED and (parties := key_names(directory)):
         keys = [key.key_id for key in usable_governance(directory)]
         others = [party for key_id, party in parties.items() if key_id in keys and key_id not in signer_key_ids(record)]

@@ -27,11 +27,12 @@ async def records(
     output: OutputOption = Output.table,
     source: SourceOption = None,
 ) -> Answer:
-    """Check records of what models read and did: their hashes, and each action, against the ledger.
+    """Verify the transcripts that `agentworld mcp --record` wrote against the ledger.
 
-    The ledger is that of --gateway, or the archive or data folder of --source.
+    The command checks the hashes and every action of each transcript. It reads the ledger from --gateway, or from the
+    archive or data directory given with --source. Lines after the last hash in the ledger are reported as unsealed.
 
-    Exit code 4 when a record is not the one that its agent has sealed. Unsealed lines are those behind the last hash.
+    Exits with code 4 if a transcript differs from the one that its agent sealed.
     """
     found: list[dict[str, Any]] = []
     files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]

@@ -28,7 +28,10 @@ def reset(
     data: Data = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> Answer:
-    """Start a world over: stop it, delete its blocks and its keys for good, keep its manifests."""
+    """Reset a world: stop it and permanently delete its blocks and keys.
+
+    Its manifests are kept.
+    """
     found = _world_to_reset(world, data)
     if WorldFolder(found.folder).last_directory() is not None:
         says = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
@@ -47,6 +50,10 @@ def reset(
 
 
 def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
+    """Return the local world that the arguments select, or raise NotFound.
+
+    Raises InvalidField if the manifests in the current directory name a world that was not last run from there.
+    """
     choice = choose(name, [], data)
     found = local_world(choice.folder)
     if found is None:
@@ -58,7 +65,7 @@ def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
 
 
 def _confirm(world: LocalWorld) -> None:
-    """Asks whether a world may be deleted, and says what goes; ends the command unless it may."""
+    """List the data that a reset deletes, and exit with an error unless the user confirms."""
     keys = len(list(world.folder.glob("keys/*/g*.pem")))
     nodes = len(list(world.folder.glob("nodes/*/data")))
     errors.print(

@@ -1,4 +1,4 @@
-"""Command ``restore``: a world made again from its bucket alone."""
+"""The ``agentworld restore`` command, which recreates a world from its bucket alone."""
 
 from __future__ import annotations
 
@@ -36,17 +36,19 @@ async def restore(
     height: RestoreHeight = None,
     manifests: Annotated[
         bool,
-        # A genesis with modules is too long for the annotation that an apply of the client's side makes.
+        # A genesis with modules is too large for the annotation that a client-side apply writes.
         typer.Option("--manifests", help="Print what `kubectl apply --server-side -f -` needs, to go on in a cluster."),
     ] = False,
     region: Region = "",
     data: Data = None,
     genesis_hash: GenesisHash = None,
 ) -> Answer:
-    """Make a world again from its bucket: every block is checked and executed from the genesis on.
+    """Restore a world from its bucket, verifying and replaying every block from the genesis.
 
-    `agentworld up` then goes on with it, at the block where the bucket ends. The old world must not run any more: both
-    would sign with the same keys, and make two histories. If the command is interrupted, run it again: it resumes.
+    `agentworld up` then resumes the world at the last block in the bucket. The original world must be stopped:
+    otherwise both would sign with the same keys and create two histories.
+
+    If the command is interrupted, run it again to resume.
     """
     async with lost_world(bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash) as lost:
         if manifests:

@@ -1,4 +1,4 @@
-"""Command ``revocations``: whether all validators know which keys are revoked."""
+"""The ``agentworld revocations status`` command, which shows whether the validators agree on the revoked keys."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ revocations_app = command_group("revocations", "See whether all validators know 
 
 @command(revocations_app, "status")
 async def revocations_status(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
-    """Show the revoked keys, which validators know the same ones, and when a node compared them last.
+    """Show the revoked keys, which validators have the same list, and when the node last compared the lists.
 
-    Every gateway compares for itself; of the validators, one at a time does.
+    Every gateway runs its own comparison. Among the validators, only one at a time does.
     """
     async with GatewayClient(gateway if node is None else await node_url(node)) as client:
         said = NodeStatus.from_json(await client.status())

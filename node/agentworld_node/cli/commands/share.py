@@ -1,4 +1,4 @@
-"""Command ``share``, and what ``--share`` of other commands does."""
+"""The ``agentworld share`` command, which gives guests access to a local world through secret links."""
 
 from __future__ import annotations
 
@@ -32,9 +32,10 @@ async def share(
     off: Annotated[bool, typer.Option("--off", help="Let nobody in any more; the world goes on.")] = False,
     certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE)] = False,
 ) -> Answer:
-    """Invite others into a world that runs on this machine: one link to look, one to play, and a QR code.
+    """Share a world that runs on this machine: print a link for viewing, a link for playing and a QR code.
 
-    Who has no link gets nothing. Sharing ends when the world stops; the next time, the links are the same.
+    Requests without a link are refused. Sharing ends when the world stops, and the links stay the same when you share
+    it again.
     """
     folder = named_folder(world, data) if world else data or only_running(then="share")
     if certificate:
@@ -45,6 +46,7 @@ async def share(
 
 
 async def _certificate(folder: Path) -> Answer:
+    """Return the share proxy's self-signed TLS certificate as the command's result."""
     from agentworld_node.supervisor.share_certificate import public_pem
 
     links = (await ControlClient(running_supervisor(folder)).world()).shared

@@ -22,9 +22,9 @@ async def show(
     port: Annotated[int, typer.Option("--port", "-p", min=0, max=65535, help="Port to serve on; 0: any free one.")] = 0,
     output: OutputOption = Output.table,
 ) -> None:
-    """Look at an archive in a browser, on the page of a world, until Ctrl-C.
+    """Serve an archive on the world's web page, for viewing in a browser, until Ctrl-C.
 
-    Every block is verified and executed again; the page is there at once, and follows.
+    Every block is verified and replayed. The page is available immediately, and updates as the replay proceeds.
     """
     from agentworld_node import playback
 

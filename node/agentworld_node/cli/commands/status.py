@@ -14,15 +14,18 @@ from agentworld_node.cli.world_view import print_world
 
 @command(app)
 async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Output.table) -> Answer:
-    """Show what a node knows of itself, its writer and its peers; and the whole world where it runs on this machine."""
+    """Show the status of a node, its writer (the sequencer) and its peers.
+
+    If the world runs on this machine, the state of all its nodes is shown too.
+    """
     world = await world_behind(gateway)
-    # Loading a large data directory can take hours, so its progress is shown without retries.
+    # Loading a large data directory can take hours, so we show its progress without retrying the request.
     is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
     async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
         try:
             found = await client.status()
         except GatewayUnreachable:
-            # Why a world does not come up is what its supervisor knows while no node answers.
+            # While no node responds, only the supervisor can tell why the world does not start.
             world = await world_behind(gateway)
             if world is not None and output is not Output.json:
                 print_world(world)

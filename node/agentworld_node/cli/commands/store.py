@@ -1,4 +1,4 @@
-"""Command ``store``: check, repair, copy, pins and garbage collection of a data folder."""
+"""The ``agentworld store`` commands, which check, repair, copy and garbage-collect a node's data directory."""
 
 from __future__ import annotations
 
@@ -43,9 +43,10 @@ SHOWN_FINDINGS = 20
 
 @command(store_app)
 def check(data: DataOption) -> Answer:
-    """Verify every blob by its hash, and that everything is there which the blocks need. Changes nothing.
+    """Verify the hash of every blob, and that all data that the blocks refer to is present.
 
-    Exit code 4 when something is damaged or missing, 1 when the folder cannot be checked, as while its node runs.
+    The command changes nothing. It exits with code 4 if data is damaged or missing, and with code 1 if the directory
+    cannot be checked, for example because its node is running.
     """
     report = check_folder(data)
     return Answer(report.as_dict(), lambda: _show_check(report, data), exit_code=0 if report.is_whole else NOT_VERIFIED)
@@ -79,10 +80,10 @@ async def repair(
         ),
     ] = False,
 ) -> Answer:
-    """Mend what `store check` finds: from other replicas, and by executing blocks again.
+    """Repair the problems that `store check` finds, by fetching data from other replicas and replaying blocks.
 
-    What is put in place hashes to what the blocks ask for, wherever it came from. A damaged file is kept beside the new
-    one. Exit code 4 when something could not be mended; it is listed.
+    Replacement data is verified against the hashes in the blocks, whatever its source. A damaged file is kept next to
+    its replacement. If problems remain, the command lists them and exits with code 4.
     """
     async with AsyncExitStack() as stack:
         opened = {place: await stack.enter_async_context(open_source(place)) for place in sources or ()}
@@ -113,9 +114,9 @@ def gc(
         bool, typer.Option("--quarantine", hidden=True, help="Of earlier releases: nothing is set aside any more.")
     ] = False,
 ) -> Answer:
-    """Free space: remove blobs that no block, retained snapshot or pin needs, and nothing else.
+    """Free disk space by deleting the blobs that no block, retained snapshot or pin needs.
 
-    Exit code 1 when more than --max-bytes is needed, or when what is needed cannot be found out.
+    Exits with code 1 if the needed blobs exceed --max-bytes, or if they cannot be determined.
     """
     report = collect(data, max_bytes=max_bytes, dry_run=dry_run)
 
@@ -135,18 +136,23 @@ def copy(
     target: Annotated[Path, typer.Argument(metavar="TARGET", help="The folder to make, or an empty one.")],
     data: DataOption,
 ) -> Answer:
-    """Make a whole copy, also while the node runs. Two nodes must never run on copies of one folder."""
+    """Create a consistent copy of a data directory, even while its node is running.
+
+    Never run two nodes on copies of the same directory.
+    """
     size = copy_folder(data, target)
     return Answer({"target": str(target), "bytes": size}, lambda: console.print(f"{target} has {size} bytes"))
 
 
 @command(store_app)
 def resume_voting(data: DataOption) -> Answer:
-    """Let a validator that has lost its votes sign without an answer from every member. The node must be running.
+    """Let a validator that has lost its vote record sign again without a response from every member.
 
-    Such a validator asks all members for its earlier votes, and its status names the ones that have not answered.
-    Bring these back if you can. After this command, the answers of a quorum are enough. If only an absent member
-    holds one of its votes, the validator may then contradict that vote, and be reported for equivocation.
+    The node must be running. Such a validator asks all members for its earlier votes, and its status lists the members
+    that have not responded. Bring those members back if you can.
+
+    After this command, responses from a quorum are enough. If only an absent member has one of its votes, the validator
+    may then contradict that vote and be reported for equivocation.
     """
     create_waiver(data)
     message = "The validator votes as soon as a quorum of the members has answered."
@@ -159,7 +165,7 @@ def add(
     data: DataOption,
     note: Annotated[str, typer.Option("--note", help="Why it has to stay.")] = "",
 ) -> Answer:
-    """Keep a block with all its parts and its snapshot, a snapshot, or one blob, until the pin is removed."""
+    """Pin a block (with its parts and snapshot), a snapshot or a blob, so that it is kept until you remove the pin."""
     pinned = add_pin(data, target, note=note)
 
     def for_people() -> None:
@@ -175,14 +181,14 @@ def add(
 def remove(
     target: Annotated[str, typer.Argument(metavar="HEIGHT|HASH", help="What was pinned.")], data: DataOption
 ) -> Answer:
-    """Remove a pin; what only it kept may then go."""
+    """Remove a pin. Data that only this pin kept can then be garbage-collected."""
     pin = remove_pin(data, target)
     return Answer({"hash": pin.hash, "removed": True}, lambda: console.print(f"{pin.hash} is no longer pinned"))
 
 
 @command(pins_app, "list")
 def list_all(data: DataOption) -> Answer:
-    """List what is pinned."""
+    """List all pins."""
     pinned = list_pins(data)
     rows = [(_what(item), item.pin.hash, item.blobs, item.pin.note or None) for item in pinned]
     return Answer(

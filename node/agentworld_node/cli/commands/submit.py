@@ -1,4 +1,4 @@
-"""Commands ``submit`` and ``status``."""
+"""The ``agentworld submit`` command, which parses actions from arguments or files, signs them and submits them."""
 
 from __future__ import annotations
 
@@ -80,14 +80,15 @@ async def submit(
     ] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Sign and submit one action, or many, for instance ``agent.move '{"to": [3, 4]}'``.
+    """Sign and submit one or more actions, for example ``agent.move '{"to": [3, 4]}'``.
 
-    Every agent may agent.register, agent.move, agent.leave, object.create, object.update, object.delete, message.send
-    and mailbox.clear; modules add others, and ``--help KIND`` says what each takes. Without --key, an agent that is new
-    is registered first.
+    The built-in actions are agent.register, agent.move, agent.leave, object.create, object.update, object.delete,
+    message.send and mailbox.clear. Modules add more, and ``--help KIND`` shows the fields of each. Without --key, a new
+    agent is registered first.
 
-    A receipt says pooled or committed; only committed is a promise. Exit code 1 when an action was refused, 3 when one
-    is not committed in time, or unknown because no answer came: then the --nonce to repeat the command with is printed.
+    The status of a receipt is pooled or committed; only committed is final. Exits with code 1 if an action is refused.
+    Exits with code 3 if an action is not committed in time or the gateway does not respond, and then prints the --nonce
+    with which the command can be repeated safely.
     """
     if explain:
         if words:
@@ -110,20 +111,26 @@ async def submit(
         actor = _actor(signer, genesis, agent, first=first)
         actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in wanted]
         if nonce is not None:
-            # The client signs no copy again, which would give it another nonce than the one that was asked for.
+            # The client may re-sign an action under a new nonce, but it never re-signs a copy. Copying therefore
+            # preserves the requested nonce.
             actions = [dataclasses.replace(action) for action in actions]
         await _send(client, actions, wait=wait, output=output)
     return None
 
 
 async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: bool, output: Output) -> None:
-    """Prints the receipts; raises unless all is as it was asked for."""
+    """Submit signed actions and print their receipts.
+
+    Exits with an error if an action is refused. Raises TimedOut if an action's status is unknown, or if ``wait`` is set
+    and it is not committed in time.
+    """
     try:
         receipts = await submit_all(client, actions, wait=wait)
     except GatewayUnreachable as error:
-        error.message += f"; {_how_to_repeat(actions)}"  # what to do about the gateway is said besides
+        # The error's remedy is kept, because it explains how to reach the gateway.
+        error.message += f"; {_how_to_repeat(actions)}"
         raise
-    except asyncio.CancelledError:  # by Ctrl-C
+    except asyncio.CancelledError:  # Ctrl-C
         says = "the actions may be committed all the same"
         print_error(TimedOut(says, remedy=_how_to_repeat(actions)), output)
         raise
@@ -142,7 +149,10 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
 
 
 async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
-    """Return the wrong clocks that may explain a timeout. A gateway does not refuse actions on one peer's word."""
+    """Return descriptions of the clock skews that the node reports, which may explain a timeout.
+
+    A gateway does not refuse actions because of a single peer's clock, so the skew shows up only as a timeout.
+    """
     try:
         return describe_clocks(NodeStatus.from_json(await client.status()))
     except AgentWorldError as error:
@@ -150,18 +160,21 @@ async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
 
 
 class _Typed(str):
-    """The value of ``NAME=VALUE`` as it was typed."""
+    """The text after the ``=`` in a ``NAME=VALUE`` argument, before it is converted to the field's type."""
 
     __slots__ = ()
 
     def read(self, name: str, schema: Mapping[str, Any]) -> Any:
-        """Returns the text where the field is one, and else what it says as JSON, if it looks so."""
+        """Convert the text to the type that ``schema`` declares for the field ``name``.
+
+        A text field keeps the text. For other fields, text that looks like JSON is parsed as JSON.
+        """
         types = schema.get("type")
         is_text = (
             types == "string" or (types == ["string", "null"] and self != "null") or self in schema.get("enum", ())
         )
         if types in ("integer", ["integer", "null"]) and _INTEGER.fullmatch(self):
-            return int(self)  # JSON has neither leading zeros nor a plus sign
+            return int(self)  # JSON would reject leading zeros and a plus sign.
         if is_text or not _JSON.fullmatch(self):
             return str(self)
         return _parse_payload(self, name)
@@ -170,9 +183,10 @@ class _Typed(str):
 async def _as_described(
     client: GatewayClient, wanted: list[tuple[str, Any]], *, may_be_repeated: bool
 ) -> list[tuple[str, Any]]:
-    """Returns the actions with the values of their fields; ActionNotTaken when a module would refuse one.
+    """Convert the ``NAME=VALUE`` fields of actions to their declared types, and validate the payloads.
 
-    What may be a repetition is sent in any case: it may have been taken, by earlier rules.
+    Raises ActionNotTaken if a module would refuse a payload. With ``may_be_repeated`` the validation is skipped,
+    because the first attempt may already have been accepted under earlier rules.
     """
     description = await client.known_description() if any(kind not in PAYLOADS for kind, _ in wanted) else None
     schemas = actions_of(description) if description else PAYLOADS
@@ -186,7 +200,9 @@ async def _as_described(
 
 
 async def _explained(kind: str, gateway: str) -> Answer:
-    """Returns what actions of a kind take, as the node says it."""
+    """Return the result of ``submit --help KIND``: the payload fields of the action kind, as the node describes
+    them.
+    """
     async with GatewayClient(gateway) as client:
         description = await client.description()
     payloads = payloads_of(description, kind)
@@ -208,12 +224,12 @@ async def _explained(kind: str, gateway: str) -> Answer:
 
 
 def _actor(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first: int) -> Agent:
-    """Returns the agent that signs its next action with this nonce."""
+    """Create an agent whose next action is signed with the nonce ``first_nonce``."""
     return Agent(signer, world_id=genesis.world_id, actor_id=agent, clock=lambda: (first - 1) * 1000)
 
 
 def _login_name() -> str:
-    """Returns who acts when nobody is named; ``me`` for a user without a name, as some containers have."""
+    """Return the default agent ID: the login name, or ``me`` if the user has none, as in some containers."""
     try:
         return id_like(getpass.getuser()) or "me"
     except (KeyError, OSError):
@@ -221,14 +237,20 @@ def _login_name() -> str:
 
 
 def _check_nonce(first: int) -> None:
-    """Refuses a number in nanoseconds, say: it is the time of the action too, and a node would blame a clock for it."""
+    """Raise InvalidField for a nonce far in the future, such as a time in nanoseconds instead of microseconds.
+
+    The nonce also serves as the action's timestamp, so the node would report a misleading clock error.
+    """
     if first > time.time_ns() // 100:
         remedy = "use the time in microseconds, such as $(date +%s%6N)"
         raise InvalidField("is too far ahead of the time", field="--nonce", value=first, remedy=remedy)
 
 
 def _how_to_repeat(actions: list[ActionEnvelope]) -> str:
-    """Returns how the same actions are sent again, or looked for when they were signed again, under other nonces."""
+    """Return advice on how to retry actions whose outcome is unknown.
+
+    If the client has re-signed them under new nonces, a retry is not safe, so the advice is to look up the receipt.
+    """
     renewed = [newest(action).action_id for action in actions if newest(action) is not action]
     if renewed:
         return f"see what became of them with `agentworld inspect receipt {renewed[-1]}`"
@@ -236,7 +258,10 @@ def _how_to_repeat(actions: list[ActionEnvelope]) -> str:
 
 
 def _wanted(words: list[str], files: list[Path]) -> list[tuple[str, Any]]:
-    """Returns the kinds and payloads that a command line asks for; InvalidField rather than leaving out any of it."""
+    """Return the kind and payload of each action in the arguments or files.
+
+    Raises InvalidField if both are given, so that no input is silently ignored.
+    """
     if not files:
         return _actions_of(words)
     if words:
@@ -245,6 +270,7 @@ def _wanted(words: list[str], files: list[Path]) -> list[tuple[str, Any]]:
 
 
 def _actions_of(words: list[str]) -> list[tuple[str, Any]]:
+    """Parse arguments of the form ``KIND [PAYLOAD | NAME=VALUE ...]`` into pairs of kind and payload."""
     if not words:
         raise InvalidField("is required", field="KIND", remedy="give a kind such as agent.register, or --file")
     actions: list[tuple[str, Any]] = []
@@ -277,14 +303,14 @@ def _parse_payload(word: str, field: str = "PAYLOAD") -> Any:
     try:
         return parse_json(typed_text(word, field=field), field=field)
     except InvalidField as error:
-        # Shells take quotes away, so what comes here is often not what was typed.
+        # Shells strip quotes, so the JSON that arrives here often differs from the text that the user typed.
         whole = "payload in single quotes: '{\"to\": [3, 4]}'" if field == "PAYLOAD" else "value in single quotes"
         error.remedy = f"{error.remedy}; in a shell, put the whole {whole}"
         raise
 
 
 def _read_actions(file: Path) -> list[tuple[str, Any]]:
-    """Returns the actions of a file: JSON lines, documents that span several lines, or a list of them."""
+    """Read the actions in a file of JSON documents. A document may span lines, and may be a list of actions."""
     name = source_name(file)
     actions = []
     for line, document in parse_json_stream(read_file(file), field=name):
@@ -303,7 +329,7 @@ def _read_action(item: object, field: str) -> tuple[str, Any]:
         raise InvalidField("has no kind", field=field, value=value_text(item, limit=80), remedy=form)
     if not isinstance(item["kind"], str):
         raise InvalidField("must be text", field=f"{field}.kind", value=item["kind"], remedy=form)
-    # An action without a payload is one thing, and one whose payload is misspelt another.
+    # An action may omit its payload, but any other key is probably a misspelling of "payload".
     if "payload" not in item and len(item) > 1:
         others = ", ".join(name for name in item if name != "kind")
         raise InvalidField("has no payload", field=field, value=others, remedy=form)
@@ -314,7 +340,7 @@ def _read_action(item: object, field: str) -> tuple[str, Any]:
 
 
 def _status(receipt: dict[str, Any]) -> str:
-    """Returns the status of a receipt, refused, or unknown for an action to which no answer came."""
+    """Return the status in a receipt. For an error, return "unknown" if the gateway did not respond, else "refused"."""
     if "error" not in receipt:
         return str(receipt["status"])
     return "unknown" if receipt["error"]["code"] == GatewayUnreachable.code else "refused"

@@ -1,4 +1,4 @@
-"""Command ``time``, and the keys of ``dev`` that do the same: pause, step and faster."""
+"""The ``agentworld time`` command, which pauses, steps and speeds up a local world."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ async def time_(
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Pause a world of this machine, let it make one step, or let it run, also faster.
+    """Pause, step, resume or speed up a world on this machine.
 
-    In a pause no beat comes, and agents wait with their actions. A step lets in what waits, and then one beat comes.
-    A world that is started again runs at its usual speed.
+    While the world is paused, no beats (periodic timer events) occur, and the actions of agents wait. A step admits the
+    waiting actions and then runs one beat. After a restart, the world runs at normal speed.
     """
     wish = {name: value for name, value in (("do", do), ("speed", speed)) if value is not None}
     now = await supervisor_client(gateway).time(wish)

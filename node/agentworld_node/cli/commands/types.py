@@ -1,4 +1,8 @@
-"""Command ``types``: the actions and events of a world for the type checkers of Python and TypeScript."""
+"""The ``agentworld types`` command, which generates Python or TypeScript types from a world's JSON schemas.
+
+The schemas come from modules and are untrusted, so their field names and descriptions are escaped in the generated
+code.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ _TYPESCRIPT = {"integer": "number | bigint", "array": "Array<{}>", "object": "Re
 
 
 class Language(StrEnum):
-    """What there are clients for."""
+    """The languages for which types can be generated."""
 
     python = "python"
     typescript = "typescript"
@@ -43,7 +47,7 @@ async def types(
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Print the actions and events of a world as types, for instance ``types python > town_types.py``."""
+    """Generate types for the actions and events of a world, for example ``types python > town_types.py``."""
     if files:
         modules = [(parse_manifest(one.manifest), one.code) for one in map(read_module, files)]
         description = described_by(modules, MAX_PROTOCOL_VERSION)
@@ -56,7 +60,10 @@ async def types(
 
 
 def _type(schema: Mapping[str, Any], names: Mapping[str, str]) -> str:
-    """Returns the type of a field; what has no name in a language has that of the schema."""
+    """Return the type expression for a JSON schema.
+
+    ``type_names`` maps schema types to the target language. A type that it does not list keeps its schema name.
+    """
     if "enum" in schema and not any(isinstance(one, list | dict) for one in schema["enum"]):
         choices = ", ".join(map(repr, schema["enum"])) if names is _PYTHON else " | ".join(map(_text, schema["enum"]))
         return names["enum"].format(choices)
@@ -66,11 +73,13 @@ def _type(schema: Mapping[str, Any], names: Mapping[str, str]) -> str:
 
 
 def _text(value: object) -> str:
-    """Returns a value as both languages read it. What a module says is never code."""
+    """Return a literal that is valid in both Python and TypeScript, escaped so that a module cannot inject code."""
     return json.dumps(value, ensure_ascii=False).replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
 
 
 def _typescript(actions: _Schemas, events: _Schemas) -> Iterator[str]:
+    """Yield the lines of a TypeScript file with the interfaces ``Actions`` and ``Events``."""
+
     def comment(text: str | None, indent: str) -> list[str]:
         return [f"{indent}/** {' '.join(text.split()).replace('*/', '* /')} */"] if text else []
 
@@ -93,6 +102,9 @@ def _typescript(actions: _Schemas, events: _Schemas) -> Iterator[str]:
 
 
 def _python(actions: _Schemas, events: _Schemas) -> Iterator[str]:
+    """Yield the lines of a Python module with a TypedDict for each payload, and a class with a method for each
+    action.
+    """
     yield f'"""{_MADE}"""\n'
     yield "from collections.abc import Awaitable, Callable"
     yield "from typing import Any, Literal, NotRequired, TypedDict, Unpack  # noqa: F401\n"
@@ -122,7 +134,9 @@ def _python(actions: _Schemas, events: _Schemas) -> Iterator[str]:
 
 
 def _names(kinds: Iterable[str]) -> dict[str, tuple[str, str]]:
-    """Returns for each kind the name of a method and that of a type, which no other has: lake_fish and LakeFish."""
+    """Map each kind without a wildcard to a unique method name and type name, such as ``lake_fish`` and
+    ``LakeFish``.
+    """
     found: dict[str, tuple[str, str]] = {}
     for kind in (kind for kind in kinds if "*" not in kind):
         method = re.sub(r"^(?![a-z])", "do_", re.sub(r"\W", "_", kind))

@@ -1,4 +1,8 @@
-"""Commands that run and keep worlds on this machine: ``up``, ``apply``, ``down``, ``init``, ``list`` and ``reset``."""
+"""The ``agentworld up`` command, which runs a world's supervisor in the foreground or the background.
+
+With ``--detach``, the command starts a second ``agentworld up`` process in a new session, with its output redirected to
+a file in the world's directory, and waits until the world is running.
+"""
 
 from __future__ import annotations
 
@@ -59,11 +63,13 @@ def up(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would happen, change nothing.")] = False,
     output: OutputOption = Output.table,
 ) -> Answer | None:
-    """Run a world on this machine: one supervisor, one process for each validator and gateway, on loopback.
+    """Run a world on this machine, with one process for each validator and gateway, listening on loopback.
 
-    Without -f it is the world of world.yaml in this folder, else the one that is here already, else a new small one.
-    It ends with Ctrl-C or `agentworld down`, and goes on where it was when it is started again with the same folder.
-    Others come in only with --share, which also shares a world that runs already.
+    Without -f, the command runs world.yaml in the current directory. If there is no such file, it runs the existing
+    world, or else creates a minimal one. Stop the world with Ctrl-C or `agentworld down`; it resumes when you start it
+    again with the same data directory.
+
+    Other machines have access only with --share, which also works for a world that is already running.
     """
     check_interpreter()
     choice = choose(world, filename or [], data)
@@ -79,7 +85,8 @@ def up(
         asyncio.run(_supervise(choice, port, output, share=share))
         return None
     new = not WorldFolder(choice.folder).genesis_file.exists()
-    check_installed(choice.reading.given)  # here, as the last words of a supervisor have no room for a command
+    # Check this here, because the error line relayed from a failed supervisor has no room for the install command.
+    check_installed(choice.reading.given)
     process = _start_detached(choice.folder, choice.files, port, share=share)
     state, notices = asyncio.run(_started(choice, process))
 
@@ -91,7 +98,7 @@ def up(
 
 
 async def _started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
-    """Returns the state of a world in the background once it runs, and what its supervisor remarks on the manifests."""
+    """Wait until a detached world is running, and return its state and the notices about its manifests."""
     state = await until_running(
         choice.folder, process, choice.folder / OUT, on_progress=lambda line: errors.print(line, markup=False)
     )
@@ -101,6 +108,7 @@ async def _started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[Wo
 
 
 def _preview(choice: Choice, port: int | None) -> Answer:
+    """Return the result of ``--dry-run``: the changes that starting the world would make."""
     if choice.folder.exists():
         WorldFolder(choice.folder).prepare()
     reading = choice.reading
@@ -112,10 +120,9 @@ def _preview(choice: Choice, port: int | None) -> Answer:
 
 
 class _LastingOutput(io.FileIO):
-    """Output of a world that runs: what it does not take, because its reader has gone, say, is dropped."""
+    """An output file that logs and drops failed writes, so that a closed pipe does not stop a running world."""
 
     def write(self, data: Any) -> int:
-        """Writes the data, or drops it."""
         try:
             return super().write(data)
         except OSError as error:
@@ -124,6 +131,7 @@ class _LastingOutput(io.FileIO):
 
 
 def _lasting(stream: TextIO) -> TextIO:
+    """Return a text stream for the same file descriptor that ignores write errors."""
     output = io.BufferedWriter(_LastingOutput(stream.fileno(), "w", closefd=False))
     return io.TextIOWrapper(output, encoding=stream.encoding, errors=stream.errors, line_buffering=True)
 
@@ -137,6 +145,7 @@ def _create_view(output: Output) -> JsonView | LiveView | PlainView:
 
 
 async def _supervise(choice: Choice, port: int | None, output: Output, *, share: bool = False) -> None:
+    """Run the supervisor in this process and display the world's state, until the world is stopped."""
     folder, reading = choice.folder, choice.reading
     home = WorldFolder(folder)
     home.prepare()
@@ -151,10 +160,10 @@ async def _supervise(choice: Choice, port: int | None, output: Output, *, share:
         lacking = store_secrets(choice)
         if output is Output.json:
             return
-        # Of the small world that we have chosen there is nothing to remark.
+        # Omit the notices if we generated the default manifests ourselves, because the user did not write them.
         notices = [*reading.notices, *applied.notices, *lacking] if choice.files or not reading.given else []
         print_applied(applied.outcomes, notices)
-        # In the background this goes into a log, which people pass on: links do not belong there.
+        # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.
         is_logged = (folder / OUT).exists() and os.path.samestat((folder / OUT).stat(), os.fstat(1))
         state = dataclasses.replace(supervisor.state, shared={}) if is_logged else supervisor.state
         _print_way_in(state, new=new, detached=False)
@@ -184,6 +193,7 @@ def _refuse_running(folder: Path) -> None:
 def _start_detached(
     folder: Path, files: Sequence[Path], port: int | None, *, share: bool = False
 ) -> subprocess.Popen[bytes]:
+    """Start ``agentworld up`` for the world as a background process, and return the process."""
     WorldFolder(folder).prepare()
     _refuse_running(folder)
     words = [sys.executable, "-m", "agentworld_node", "up", "--data", str(folder.absolute())]
@@ -194,9 +204,9 @@ def _start_detached(
     if share:
         words.append("--share")
     (folder / OUT).unlink(missing_ok=True)
-    # Appending, so that it can be cut while it is written to.
+    # Open in append mode, so that the file can be truncated while the supervisor writes to it.
     with (folder / OUT).open("ab") as out, tempfile.TemporaryFile(dir=folder) as typed:
-        # The supervisor reads what this process has read already.
+        # This process has already consumed standard input, so the supervisor gets a copy of it.
         typed.write(read_file(STANDARD_INPUT) if STANDARD_INPUT in files else b"")
         typed.seek(0)
         return subprocess.Popen(  # noqa: S603 - our own command, no shell
@@ -205,6 +215,7 @@ def _start_detached(
 
 
 def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
+    """Print the addresses and paths of a running world, the commands to try next, and any share links."""
     if notice := native_notice():
         print_applied((), [notice])
     if read_settings(WorldFolder(Path(state.data)).settings_file).gateway.page:
@@ -228,9 +239,10 @@ def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
 
 
 def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
-    """Returns the commands to try with a world that runs, as a shell in the current folder takes them.
+    """Return shell commands to try with a running world, to be run from the current directory.
 
-    ``elsewhere`` is another terminal, in which no virtual environment is active yet.
+    ``new`` adds the commands that create a first agent. ``elsewhere`` means that the commands will run in another
+    terminal, where the virtual environment is not active.
     """
     variables = {}
     if shutil.which("agentworld") is None or (elsewhere and "VIRTUAL_ENV" in os.environ):

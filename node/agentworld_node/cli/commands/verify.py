@@ -1,4 +1,4 @@
-"""Commands that audit: verify, diff, compare, export, import."""
+"""The ``agentworld verify`` command."""
 
 from __future__ import annotations
 
@@ -36,11 +36,13 @@ async def verify(
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
-    """Check every hash, link, signature and certificate of a world; with --replay also every state root.
+    """Verify every hash, link, signature and certificate of a world, and with --replay every state root.
 
-    Trusts nothing but the genesis document: give its hash with --genesis-hash. Exit codes: 0 everything is right, 4 the
-    first wrong height is named, with the object and field, and with --replay the first action whose result is another;
-    3 no answer, or the height is not there yet; 1 the source cannot be read; 2 wrong usage.
+    Only the genesis document is trusted; pin its hash with --genesis-hash. On failure, the command names the first
+    invalid height with its object and field, and with --replay the first action whose result differs.
+
+    Exit codes: 0 if everything is valid; 4 if the verification fails; 3 if the source does not respond or has not
+    reached the height; 1 if the source cannot be read; 2 for a usage error.
     """
     async with open_source(source or gateway) as place:
         verifier = Verifier(

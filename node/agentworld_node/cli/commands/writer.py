@@ -1,4 +1,7 @@
-"""The ``agentworld writer`` command."""
+"""The ``agentworld writer transfer`` command, which moves the sequencer's lease to another validator.
+
+The sequencer is the leader that orders actions. The command line calls it the writer.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +37,10 @@ async def transfer(
     ] = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:  # fmt: skip
-    """Hand the writer lease to a validator: no action is lost or doubled, and blocks go on at once.
+    """Transfer the writer lease to another validator, making it the leader that orders actions.
 
-    It is refused when the validator is no member, not in touch with the writer, not ready, or behind.
+    No action is lost or duplicated, and block production continues immediately. The transfer is refused if the
+    validator is not a member, is not connected to the current writer, is not ready, or is lagging.
     """
     async with GatewayClient(gateway, patience=0) as client:
         check_has_lease((await client.genesis()).parameters)
