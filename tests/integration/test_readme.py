@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_node.cli.commands.dev import own_folder
+from agentworld_node.cli.commands.dev import dev_world_dir
 from agentworld_node.supervisor.processes import LOOPBACK
 from agentworld_node.supervisor.world_dir import WorldFolder
 from tests import readme
@@ -33,7 +33,7 @@ def avoid_default_port(rules: Path) -> None:
     """
     with socket.create_server((LOOPBACK, 0)) as probe:
         port = probe.getsockname()[1]
-    directory = WorldFolder(own_folder(rules))
+    directory = WorldFolder(dev_world_dir(rules))
     directory.prepare()
     directory.save_entry_port(port)
 

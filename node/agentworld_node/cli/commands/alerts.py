@@ -20,32 +20,34 @@ async def list_alerts(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> 
     The counters show how many alerts were accepted, delivered, are pending, became dead letters or were dropped. An
     alert is counted once for each sink.
     """
-    found = await asyncio.gather(*map(fetch_validator_status, await validator_urls(node, gateway)))
-    document = [{"node_id": said.node_id, **said.to_json()["alerts"]} for said in found]
+    statuses = await asyncio.gather(*map(fetch_validator_status, await validator_urls(node, gateway)))
+    document = [{"node_id": status.node_id, **status.to_json()["alerts"]} for status in statuses]
 
-    def for_people() -> None:
+    def print_text() -> None:
         names = ("accepted", "delivered", "pending", "dead", "dropped")
         rows = [[item["node_id"], *(item[name] for name in names)] for item in document]
         print_rows(["Validator", *map(str.capitalize, names)], rows)
-        raised = sorted((last.raised_ms, last.node_id, last.code) for said in found for last in said.alerts.last)
+        raised = sorted(
+            (alert.raised_ms, alert.node_id, alert.code) for status in statuses for alert in status.alerts.last
+        )
         if raised:
-            print_rows(["Raised", "About", "Code"], [[moment(when), *rest] for when, *rest in raised])
-        for said in found:
-            for sink in said.alerts.sinks:
+            print_rows(["Raised", "About", "Code"], [[moment(raised_ms), *rest] for raised_ms, *rest in raised])
+        for status in statuses:
+            for sink in status.alerts.sinks:
                 if sink.error:
-                    console.print(f"{said.node_id} cannot reach {sink.name}: {sink.error}", markup=False)
+                    console.print(f"{status.node_id} cannot reach {sink.name}: {sink.error}", markup=False)
 
-    return Answer(document, for_people)
+    return Answer(document, print_text)
 
 
 @command(alerts_app, "test")
-async def try_sinks(key: NodeKey = None, node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+async def send_test_alert(key: NodeKey = None, node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Send a test alert to every sink, and show each sink's response.
 
     Exits with code 1 if a sink fails.
     """
     url, *_ = await validator_urls(node, gateway)
-    answers = (await send_alerts_command(url, key, action=TEST))["sinks"]
-    rows = [[item["name"], item["error"] or "took it"] for item in answers]
-    failed = any(item["error"] for item in answers)
-    return Answer(answers, lambda: print_rows(["Sink", "Answer"], rows), FAILED if failed else 0)
+    results = (await send_alerts_command(url, key, action=TEST))["sinks"]
+    rows = [[item["name"], item["error"] or "took it"] for item in results]
+    failed = any(item["error"] for item in results)
+    return Answer(results, lambda: print_rows(["Sink", "Answer"], rows), FAILED if failed else 0)

@@ -34,15 +34,15 @@ def apply(
     the current directory. If any change is not allowed, the command prints the reason and applies nothing.
     """
 
-    async def change() -> Applied:
+    async def apply_manifests() -> Applied:
         client = ControlClient(running_supervisor(choice.folder))
         applied = await client.apply(choice.reading.given, dry_run=dry_run)
         if dry_run:
             return applied
-        lacking = store_secrets(choice)
+        secret_notices = store_secrets(choice)
         if wait:
             await until_settled(client)
-        return dataclasses.replace(applied, notices=(*applied.notices, *lacking))
+        return dataclasses.replace(applied, notices=(*applied.notices, *secret_notices))
 
     files = filename or default_manifest_files()
     if not files:
@@ -50,5 +50,5 @@ def apply(
     choice = given(files, data)
     if data is None:
         check_project(choice, ask=output is not Output.json and not dry_run)
-    applied = asyncio.run(change())
+    applied = asyncio.run(apply_manifests())
     return applied_answer(applied.outcomes, [*choice.reading.notices, *applied.notices], dry_run=dry_run)

@@ -28,8 +28,8 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, O
 from agentworld_node.cli.output import print_pairs, value_text
 from agentworld_node.util.input_files import read_file
 
-PAGE = 256
-LOOK_SECONDS = 1.0
+PAGE_SIZE = 256
+POLL_SECONDS = 1.0
 
 audit_app = command_group("audit", "What a node has noted of the membership: directories, revocations, refusals.")
 
@@ -44,19 +44,19 @@ async def tail(
 ) -> None:
     """Print the latest entries of a node's audit log, and then new entries as they are written."""
     async with GatewayClient(gateway) as client:
-        _, last = await client.audit(limit=1)
+        _, last_sequence = await client.audit(limit=1)
         chain = AuditChain()
-        after = max(0, last - count)
+        after = max(0, last_sequence - count)
         while True:
-            async for entry in _entries(client, chain, after=after):
+            async for entry in _fetch_entries(client, chain, after=after):
                 after = entry["sequence"]
                 if output is Output.json:
                     print_json(entry)
                 else:
-                    print_line(_sentence(entry))
+                    print_line(_format_entry(entry))
             if not follow:
                 return
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
 
 
 @command(audit_app)
@@ -74,13 +74,13 @@ async def export(
         count = 0
         try:
             with atomic_writer(file, replace=False) as target:
-                async for entry in _entries(client, chain):
+                async for entry in _fetch_entries(client, chain):
                     target.write(to_line(entry) + b"\n")
                     count += 1
         except OSError as error:
             raise InvalidField(f"cannot be written: {error.strerror}", field="FILE", value=file) from error
-    facts = {"file": str(file), "entries": count, "last_sequence": chain.sequence, "hash": chain.hash}
-    return _answer("Exported", facts)
+    summary = {"file": str(file), "entries": count, "last_sequence": chain.sequence, "hash": chain.hash}
+    return _summary_answer("Exported", summary)
 
 
 @command(audit_app)
@@ -107,38 +107,38 @@ async def verify(
     chain = AuditChain(genesis_hash or "")
     if file is not None:
         for line in read_file(file, field="FILE").splitlines():
-            with _naming_entry(chain):
+            with _as_verification_failure(chain):
                 hashes.append(chain.take(line)["hash"])
     else:
         async with GatewayClient(gateway) as client:
             chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
-            hashes = [entry["hash"] async for entry in _entries(client, chain)]
+            hashes = [entry["hash"] async for entry in _fetch_entries(client, chain)]
     if not hashes:
         # Every node logs its first membership directory, so an empty log was truncated or is the wrong file.
-        with _naming_entry(chain):
+        with _as_verification_failure(chain):
             raise NotFound("there are no entries to verify, and an empty log proves nothing")
     if known is not None and known not in hashes:
-        with _naming_entry(None):
+        with _as_verification_failure(None):
             raise NotFound("is not in this log: it was rewritten, or the entry has been removed by its age")
-    facts = {"entries": len(hashes), "last_sequence": chain.sequence, "hash": chain.hash}
-    return _answer("The log is whole", facts)
+    summary = {"entries": len(hashes), "last_sequence": chain.sequence, "hash": chain.hash}
+    return _summary_answer("The log is whole", summary)
 
 
-async def _entries(client: GatewayClient, chain: AuditChain, *, after: int = 0) -> AsyncIterator[dict[str, Any]]:
+async def _fetch_entries(client: GatewayClient, chain: AuditChain, *, after: int = 0) -> AsyncIterator[dict[str, Any]]:
     """Yield a node's audit entries after sequence number ``after``, verifying each against ``chain``.
 
     Raises VerificationFailed for an entry that does not continue the hash chain.
     """
-    while found := (await client.audit(after, limit=PAGE))[0]:
-        for item in found:
-            with _naming_entry(chain):
+    while page := (await client.audit(after, limit=PAGE_SIZE))[0]:
+        for item in page:
+            with _as_verification_failure(chain):
                 entry = chain.take(to_line(item))
             yield entry
         after = chain.sequence
 
 
 @contextmanager
-def _naming_entry(chain: AuditChain | None) -> Iterator[None]:
+def _as_verification_failure(chain: AuditChain | None) -> Iterator[None]:
     """Convert errors in the block to VerificationFailed, naming the next entry of ``chain``.
 
     If ``chain`` is None, the error names the ``--known`` option instead.
@@ -146,21 +146,21 @@ def _naming_entry(chain: AuditChain | None) -> Iterator[None]:
     try:
         yield
     except AgentWorldError as error:
-        failed = VerificationFailed(str(error), height=0, cause_code=error.code, place=error.field)
+        failure = VerificationFailed(str(error), height=0, cause_code=error.code, place=error.field)
         if chain is None:
-            failed.field = "--known"
+            failure.field = "--known"
         elif chain.sequence:
-            failed.field = f"entry {chain.sequence + 1}"
+            failure.field = f"entry {chain.sequence + 1}"
         else:
-            failed.field = "first entry"
-        raise failed from error
+            failure.field = "first entry"
+        raise failure from error
 
 
-def _answer(title: str, facts: dict[str, Any]) -> Answer:
-    return Answer(facts, lambda: print_pairs(title, [(name.replace("_", " "), facts[name]) for name in facts]))
+def _summary_answer(title: str, summary: dict[str, Any]) -> Answer:
+    return Answer(summary, lambda: print_pairs(title, [(name.replace("_", " "), summary[name]) for name in summary]))
 
 
-def _sentence(entry: dict[str, Any]) -> str:
+def _format_entry(entry: dict[str, Any]) -> str:
     """Format an audit entry as one line of text. The hash appears only in JSON output."""
     about = " ".join(f"{name} {value_text(value)}" for name, value in entry["about"].items())
     parts = [f"{format_utc(entry['time_ms'])}  {entry['sequence']:>4}  {entry['kind']} {about}: {entry['outcome']}"]

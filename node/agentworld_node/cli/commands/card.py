@@ -35,18 +35,28 @@ def card(
         return _card_answer(party.card())
 
 
-def _card_answer(made: Card) -> Answer:
+def _card_answer(party_card: Card) -> Answer:
     """Write the card to a file, and return the command's result."""
-    file, rows = write_card(made), [(member.member_id, address_of(member) or None) for member in made.members]
+    file, rows = (
+        write_card(party_card),
+        [(member.member_id, address_of(member) or None) for member in party_card.members],
+    )
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_rows(["Validator", "Address"], rows)
-        print_line(f"wrote {file}, the card of {made.party}, whose governance key is {made.governance.key_id}")
+        print_line(
+            f"wrote {file}, the card of {party_card.party}, whose governance key is {party_card.governance.key_id}"
+        )
         if not all(address for _, address in rows):
             console.print("Without --address nobody can dial you: you have to reach a quorum of the others.")
         for address in [address for _, address in rows if address and is_loopback(address)]:
             print_line(f"warning: only this machine can dial {address}; parties elsewhere need another --address")
         print_line("Send it to who founds the world, or found it yourself: agentworld found WORLD CARD…")
 
-    facts = {"party": made.party, "card": made.text(), "file": str(file), "governance_key_id": made.governance.key_id}
-    return Answer(facts, for_people)
+    summary = {
+        "party": party_card.party,
+        "card": party_card.text(),
+        "file": str(file),
+        "governance_key_id": party_card.governance.key_id,
+    }
+    return Answer(summary, print_text)

@@ -48,36 +48,43 @@ async def compare_(
     Exit codes: 0 if the sources agree up to their last common height; 4 if they diverge or one of them is inconsistent;
     3 if a source does not respond; 1 if a source cannot be read; 2 for a usage error.
     """
-    async with open_source(source or gateway) as one, open_source(other) as second:
+    async with open_source(source or gateway) as first, open_source(other) as second:
         with progress_bar("comparing") as advance:
-            futures = await compare_forks(one, second, progress=advance)
-            if futures is not None:
-                became = await _outcome(one, second, None, rows, advance)
+            fork_comparison = await compare_forks(first, second, progress=advance)
+            if fork_comparison is not None:
+                outcome = await _compare_states(first, second, None, rows, advance)
                 return Answer(
-                    {**futures.as_dict(), "outcome": became},
-                    lambda: _print_futures(futures, became, sources=(source or gateway, other)),
-                    exit_code=0 if futures.parted is None else NOT_VERIFIED,
+                    {**fork_comparison.as_dict(), "outcome": outcome},
+                    lambda: _print_fork_comparison(fork_comparison, outcome, sources=(source or gateway, other)),
+                    exit_code=0 if fork_comparison.parted is None else NOT_VERIFIED,
                 )
-            found = await compare(
-                one,
+            comparison = await compare(
+                first,
                 second,
                 replay=replay,
                 sandbox=new_sandbox() if replay else None,
                 up_to=up_to,
                 progress=advance,
             )
-            became = None if found.divergence is None else await _outcome(one, second, up_to, rows, advance)
-    parted = None if found.divergence is None else found.divergence.as_dict()
-    facts = {"agreed": found.agreed, "compared": found.compared, "probes": found.probes, "divergence": parted}
+            outcome = (
+                None if comparison.divergence is None else await _compare_states(first, second, up_to, rows, advance)
+            )
+    divergence = None if comparison.divergence is None else comparison.divergence.as_dict()
+    summary = {
+        "agreed": comparison.agreed,
+        "compared": comparison.compared,
+        "probes": comparison.probes,
+        "divergence": divergence,
+    }
     return Answer(
-        {**facts, "outcome": became},
-        lambda: _print(found, (source or gateway, other), became),
-        exit_code=0 if parted is None else NOT_VERIFIED,
+        {**summary, "outcome": outcome},
+        lambda: _print_comparison(comparison, (source or gateway, other), outcome),
+        exit_code=0 if divergence is None else NOT_VERIFIED,
     )
 
 
-async def _outcome(
-    one: WorldSource, other: WorldSource, up_to: int | None, rows: int, advance: Advance
+async def _compare_states(
+    first: WorldSource, second: WorldSource, up_to: int | None, rows: int, advance: Advance
 ) -> dict[str, Any] | None:
     """Compare the resulting states of two worlds, listing up to ``rows`` differences per table.
 
@@ -85,29 +92,29 @@ async def _outcome(
     point of divergence can still be reported.
     """
     try:
-        return await compare_states(one, other, up_to=up_to, most=rows, progress=advance) if rows else None
+        return await compare_states(first, second, up_to=up_to, most=rows, progress=advance) if rows else None
     except AgentWorldError as error:
         return {"error": error.as_dict()}
 
 
-def _print_outcome(found: dict[str, Any] | None, names: tuple[str, str]) -> None:
+def _print_outcome(outcome: dict[str, Any] | None, names: tuple[str, str]) -> None:
     """Print the differences between the states of two worlds, with one column for each of ``names``."""
-    if found is None:
+    if outcome is None:
         return
-    if error := found.get("error"):
-        says = ": ".join(str(error[name]) for name in ("field", "message", "remedy") if name in error)
-        console.print(Text(f"\nWhat became of them is not known: {says}"))
+    if error := outcome.get("error"):
+        message = ": ".join(str(error[name]) for name in ("field", "message", "remedy") if name in error)
+        console.print(Text(f"\nWhat became of them is not known: {message}"))
         return
-    lines: list[tuple[object, ...]] = [("height", *found["heights"])]
-    for part in found["parts"]:
-        kind, *where = part["part"].split("/")
-        title = _PARTS[kind].format(*where)
+    lines: list[tuple[object, ...]] = [("height", *outcome["heights"])]
+    for part in outcome["parts"]:
+        kind, *path_args = part["part"].split("/")
+        title = _PART_TITLES[kind].format(*path_args)
         if "counts" in part:
             lines.append((Text(f"{title}: {part['differing']} not the same", "bold"), *part["counts"]))
         else:
             lines.append((Text(title, "bold"), "", ""))
         for field in part.get("numbers", ()):
-            sums = [it and "{sum} in all, {least} to {most}".format(**it) for it in field["values"]]
+            sums = [stats and "{sum} in all, {least} to {most}".format(**stats) for stats in field["values"]]
             lines.append((f"  {brief_text('.'.join(field['path']) or 'value')}", *sums))
         for item in part["differences"]:
             name = brief_text(f"{item['key']} {'.'.join(item['path'])}".strip() or "all of it")
@@ -117,14 +124,14 @@ def _print_outcome(found: dict[str, Any] | None, names: tuple[str, str]) -> None
             lines.append(("  … --rows shows more", "", ""))
     console.print()
     print_rows(["What became of them", *names], lines)
-    if found["more_keys"]:
-        console.print(f"and {found['more_keys']} rows in further tables")
-    if not found["parts"]:
+    if outcome["more_keys"]:
+        console.print(f"and {outcome['more_keys']} rows in further tables")
+    if not outcome["parts"]:
         console.print("agents, objects and what modules keep are the same")
 
 
 # The title of each part of the state, by key prefix. The placeholders take the remaining segments of the key.
-_PARTS = {
+_PART_TITLES = {
     "active": "modules", "agent": "agents", "object": "objects", "resource": "resources",
     "modstate": "state of {}", "row": "{1} of {0}",
 }  # fmt: skip
@@ -143,70 +150,74 @@ def _choose_titles(worlds: tuple[str, str], sources: tuple[str, str]) -> tuple[s
     return f"{worlds[0]} ({first})", f"{worlds[1]} ({second})"
 
 
-def _print_futures(found: ForkComparison, outcome: dict[str, Any] | None, *, sources: tuple[str, str]) -> None:
+def _print_fork_comparison(
+    comparison: ForkComparison, outcome: dict[str, Any] | None, *, sources: tuple[str, str]
+) -> None:
     """Print the comparison of two worlds that were forked from a common origin."""
-    titles = _choose_titles(found.worlds, sources)
-    origin, (one, other) = found.origin, titles
+    titles = _choose_titles(comparison.worlds, sources)
+    origin, (first_title, second_title) = comparison.origin, titles
     pairs: list[tuple[str, object]] = [("the same up to", f"{origin.world_id}, height {origin.height}")]
-    if origin.world_id in found.worlds:
+    if origin.world_id in comparison.worlds:
         pairs = [("the same up to", f"{pairs[0][1]}, state root {origin.state_root}")]
-    elif not found.other_keys:  # Without the origin world, we cannot tell whether its agents had the same keys.
-        says = (
+    elif not comparison.other_keys:  # Without the origin world, we cannot tell whether its agents had the same keys.
+        message = (
             f"state root {origin.state_root}; {origin.world_id} has another one if a program gave its agents new keys"
         )
-        pairs.append(("both begin with", says))
-    if found.other_keys:
+        pairs.append(("both begin with", message))
+    if comparison.other_keys:
         pairs.append(("but for", "the keys of agents, as in a program"))
-    for name, rules in zip(titles, found.modules, strict=True):
+    for name, rules in zip(titles, comparison.modules, strict=True):
         if rules:
             pairs.append((f"new rules of {name}", ", ".join(rules)))
-    for module, values in found.parameters.items():
-        says = ", ".join(f"{name} is {it[0]} in {one} and {it[1]} in {other}" for name, it in values.items())
-        pairs.append(
-            ("rules differ only in" if found.only_parameters else "rules differ, also in", f"{module}: {says}")
+    for module, values in comparison.parameters.items():
+        message = ", ".join(
+            f"{name} is {pair[0]} in {first_title} and {pair[1]} in {second_title}" for name, pair in values.items()
         )
-    pairs.append(("alike since then", f"{found.alike} actions, with what came of them"))
-    for name, deed in zip(titles, found.parted or (), strict=False):
-        action = deed.as_dict()
-        does = f"{action['actor_id']} {action['kind']} {value_text(action['payload'], limit=66)}"
-        pairs.append((f"then {name}", f"height {action['height']}: {does}: {outcome_text(action)}"))
-    print_pairs("Two futures" if found.parted else "Two futures, the same so far", pairs)
+        pairs.append(
+            ("rules differ only in" if comparison.only_parameters else "rules differ, also in", f"{module}: {message}")
+        )
+    pairs.append(("alike since then", f"{comparison.alike} actions, with what came of them"))
+    for name, diverging_action in zip(titles, comparison.parted or (), strict=False):
+        action = diverging_action.as_dict()
+        description = f"{action['actor_id']} {action['kind']} {value_text(action['payload'], limit=66)}"
+        pairs.append((f"then {name}", f"height {action['height']}: {description}: {outcome_text(action)}"))
+    print_pairs("Two futures" if comparison.parted else "Two futures, the same so far", pairs)
     _print_outcome(outcome, titles)
 
 
-def _print(found: Comparison, names: tuple[str, str], outcome: dict[str, Any] | None) -> None:
+def _print_comparison(comparison: Comparison, names: tuple[str, str], outcome: dict[str, Any] | None) -> None:
     """Print the comparison of two sources of the same world."""
-    parted = found.divergence
-    if parted is None:
-        console.print(f"The same up to height {found.agreed} (heights compared: {found.probes})")
+    divergence = comparison.divergence
+    if divergence is None:
+        console.print(f"The same up to height {comparison.agreed} (heights compared: {comparison.probes})")
         return
     pairs: list[tuple[str, object]] = [
-        ("the same up to", f"height {found.agreed}, block {parted.parent_hash}"),
-        ("one", f"{names[0]}: block {parted.block_hashes[0]}, state root {parted.state_roots[0]}"),
-        ("the other", f"{names[1]}: block {parted.block_hashes[1]}, state root {parted.state_roots[1]}"),
-        ("fields that differ", ", ".join(parted.fields)),
-        ("first action", _action(parted)),
+        ("the same up to", f"height {comparison.agreed}, block {divergence.parent_hash}"),
+        ("one", f"{names[0]}: block {divergence.block_hashes[0]}, state root {divergence.state_roots[0]}"),
+        ("the other", f"{names[1]}: block {divergence.block_hashes[1]}, state root {divergence.state_roots[1]}"),
+        ("fields that differ", ", ".join(divergence.fields)),
+        ("first action", _describe_first_difference(divergence)),
     ]
     pairs += [
-        (f"executed: {name}", _verdict(verdict))
-        for name, verdict in zip(("one", "the other"), parted.verdicts, strict=False)
+        (f"executed: {name}", _describe_verdict(verdict))
+        for name, verdict in zip(("one", "the other"), divergence.verdicts, strict=False)
     ]
-    title = f"They part at height {parted.height} (found by comparing {found.probes} of {found.compared} heights)"
+    title = f"They part at height {divergence.height} (found by comparing {comparison.probes} of {comparison.compared} heights)"
     print_pairs(title, pairs)
     _print_outcome(outcome, ("one", "the other"))
 
 
-def _action(parted: Divergence) -> str:
+def _describe_first_difference(divergence: Divergence) -> str:
     """Describe the first difference between the actions, or their results, of two diverging blocks."""
-    if parted.position >= 0:
-        one, other = (action or "nothing" for action in parted.actions)
-        return f"the batches differ from position {parted.position} on: one has {one}, the other {other}"
-    if parted.difference is not None:
-        return str(parted.difference)
+    if divergence.position >= 0:
+        first, second = (action or "nothing" for action in divergence.actions)
+        return f"the batches differ from position {divergence.position} on: one has {first}, the other {second}"
+    if divergence.difference is not None:
+        return str(divergence.difference)
     return "the batches are the same; the sources do not show their journals and receipts, or these are the same too"
 
 
-def _verdict(verdict: Verdict) -> str:
+def _describe_verdict(verdict: Verdict) -> str:
     if verdict.right:
         return "right: execution and the quorum's certificate agree"
     return verdict.error if verdict.difference is None else f"{verdict.error}; {verdict.difference}"

@@ -14,7 +14,7 @@ from agentworld_node.cli.local_worlds import node_url
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node
 from agentworld_node.cli.output import console, print_pairs, print_rows
 
-ANSWER_SECONDS = 5.0
+REQUEST_TIMEOUT_SECONDS = 5.0
 
 consensus_app = command_group("consensus", "See how the next block is decided.")
 
@@ -27,94 +27,100 @@ async def consensus_status(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY
     """
     url = gateway if node is None else await node_url(node)
     # A running node responds immediately. We do not retry, so that a user who is debugging a stall does not wait.
-    async with GatewayClient(url, patience=0, request_timeout=ANSWER_SECONDS) as client:
-        found = await client.consensus()
-    return Answer(found, lambda: _print(found))
+    async with GatewayClient(url, patience=0, request_timeout=REQUEST_TIMEOUT_SECONDS) as client:
+        status = await client.consensus()
+    return Answer(status, lambda: _print_status(status))
 
 
-def _print(found: Mapping[str, Any]) -> None:
-    verdict = found["verdict"]
+def _print_status(status: Mapping[str, Any]) -> None:
+    verdict = status["verdict"]
     idle = verdict["state"] == IDLE
     if verdict["stalled"]:
-        style, word = "red", "stalled"
+        style, label = "red", "stalled"
     elif idle:
-        style, word = "green", "ok"
+        style, label = "green", "ok"
     else:
-        style, word = "yellow", "deciding"
-    waited = f" (for {seconds(verdict['waited_ms'])})" if verdict["waited_ms"] and not idle else ""
-    console.print(f"[{style}]{word}[/] {escape(verdict['message'])}{waited}")
-    print_pairs(f"World {found['world_id']} as {found['node_id']} sees it", _facts(found))
-    if found["validators"]:
-        rows = [_row(item) for item in found["validators"]]
+        style, label = "yellow", "deciding"
+    waited = f" (for {_format_seconds(verdict['waited_ms'])})" if verdict["waited_ms"] and not idle else ""
+    console.print(f"[{style}]{label}[/] {escape(verdict['message'])}{waited}")
+    print_pairs(f"World {status['world_id']} as {status['node_id']} sees it", _status_pairs(status))
+    if status["validators"]:
+        rows = [_validator_row(item) for item in status["validators"]]
         print_rows(["Validator", "Weight", "In touch", "Prevote", "Precommit"], rows)
-    if not found["votes"]:
-        others = ", ".join(item["validator_id"] for item in found["validators"])
-        console.print(f"{found['node_id']} does not vote; what a validator sees, it says itself: {others}")
+    if not status["votes"]:
+        validator_ids = ", ".join(item["validator_id"] for item in status["validators"])
+        console.print(f"{status['node_id']} does not vote; what a validator sees, it says itself: {validator_ids}")
 
 
-def seconds(milliseconds: int | None) -> str:
+def _format_seconds(milliseconds: int | None) -> str:
     """Format a duration in seconds, or return a dash if it is None."""
     return "-" if milliseconds is None else f"{milliseconds / 1000:.1f} s"
 
 
-def _facts(found: Mapping[str, Any]) -> list[tuple[str, object]]:
+def _status_pairs(status: Mapping[str, Any]) -> list[tuple[str, object]]:
     """Return the labels and values that describe the chain head, the lease and the current round."""
-    head = found["head"]
-    since = "before this node started" if head["since_ms"] is None else f"{seconds(head['since_ms'])} ago"
-    facts: list[tuple[str, object]] = [
+    head = status["head"]
+    since = "before this node started" if head["since_ms"] is None else f"{_format_seconds(head['since_ms'])} ago"
+    pairs: list[tuple[str, object]] = [
         ("head", f"{head['height']}, committed {since}" if head["height"] else "none yet")
     ]
-    facts.append(("waiting actions", found["pool"]["actions"]))
+    pairs.append(("waiting actions", status["pool"]["actions"]))
     in_turn = "none: the validators propose in turn"
-    facts.append(("writer lease", in_turn if found.get("leaseless") else _lease(found["lease"])))
-    if found["height"] is None or found["verdict"]["state"] == IDLE:  # No round is in progress.
-        return facts
-    round_, quorum = found["round"], found["quorum"]
-    step = "" if found["step"] is None else f", step {found['step']}"
-    facts += [
-        ("deciding height", f"{found['height']} (epoch {found['epoch']})"),
+    pairs.append(("writer lease", in_turn if status.get("leaseless") else _describe_lease(status["lease"])))
+    if status["height"] is None or status["verdict"]["state"] == IDLE:  # No round is in progress.
+        return pairs
+    round_, quorum = status["round"], status["quorum"]
+    step = "" if status["step"] is None else f", step {status['step']}"
+    pairs += [
+        ("deciding height", f"{status['height']} (epoch {status['epoch']})"),
         ("round", f"term {round_['term']}, attempt {round_['attempt']}{step}"),
-        ("proposer", _proposer(found)),
-        ("proposal", found["proposal"]),
+        ("proposer", _describe_proposer(status)),
+        ("proposal", status["proposal"]),
         ("quorum", f"{quorum['needed']} of {quorum['total']}"),
-        ("prevotes", _tally(quorum["prevotes"], found["missing"]["prevotes"])),
-        ("precommits", _tally(quorum["precommits"], found["missing"]["precommits"])),
+        ("prevotes", _format_tally(quorum["prevotes"], status["missing"]["prevotes"])),
+        ("precommits", _format_tally(quorum["precommits"], status["missing"]["precommits"])),
     ]
     for name in ("locked", "valid"):
-        if (place := found[name]) is not None:
-            since = f"term {place['term']}, attempt {place['attempt']}"
-            facts.append((name, f"{place['block_hash'] or '-'} since {since}"))
-    return facts
+        if (block_round := status[name]) is not None:
+            since = f"term {block_round['term']}, attempt {block_round['attempt']}"
+            pairs.append((name, f"{block_round['block_hash'] or '-'} since {since}"))
+    return pairs
 
 
-def _proposer(found: Mapping[str, Any]) -> str:
-    if found["proposer"] is None:
+def _describe_proposer(status: Mapping[str, Any]) -> str:
+    if status["proposer"] is None:
         return "not known here"
-    if found["may_propose"] != found["proposer"]:
-        return f"{found['proposer']} (its lease is over)"
-    return f"{found['proposer']}{' (the validators propose in turn)' if found['in_turn'] else ''}"
+    if status["may_propose"] != status["proposer"]:
+        return f"{status['proposer']} (its lease is over)"
+    return f"{status['proposer']}{' (the validators propose in turn)' if status['in_turn'] else ''}"
 
 
-def _lease(lease: Mapping[str, Any] | None) -> str:
+def _describe_lease(lease: Mapping[str, Any] | None) -> str:
     if lease is None:
         return "not seen by this node"
-    silent = "" if lease["store_answers"] else "; its store does not answer"
+    store_note = "" if lease["store_answers"] else "; its store does not answer"
     if lease["holder"] is None:
-        return f"nobody for {seconds(lease['unchanged_ms'])} (term {lease['term']}){silent}"
-    left = f"{seconds(lease['expires_in_ms'])} left unless renewed"
-    return f"{lease['holder']} (term {lease['term']}) for {seconds(lease['unchanged_ms'])}, {left}{silent}"
+        return f"nobody for {_format_seconds(lease['unchanged_ms'])} (term {lease['term']}){store_note}"
+    remaining = f"{_format_seconds(lease['expires_in_ms'])} left unless renewed"
+    return f"{lease['holder']} (term {lease['term']}) for {_format_seconds(lease['unchanged_ms'])}, {remaining}{store_note}"
 
 
-def _tally(weight: int, missing: list[str]) -> str:
+def _format_tally(weight: int, missing: list[str]) -> str:
     return f"{weight}" + (f", missing: {', '.join(missing)}" if missing else "")
 
 
-def _row(item: Mapping[str, Any]) -> list[object]:
-    touch = "yes" if item["in_touch"] else "no"
-    return [item["validator_id"], item["weight"], touch, _vote(item["prevote"]), _vote(item["precommit"])]
+def _validator_row(validator: Mapping[str, Any]) -> list[object]:
+    in_touch = "yes" if validator["in_touch"] else "no"
+    return [
+        validator["validator_id"],
+        validator["weight"],
+        in_touch,
+        _format_vote(validator["prevote"]),
+        _format_vote(validator["precommit"]),
+    ]
 
 
-def _vote(vote: Mapping[str, Any] | None) -> str:
+def _format_vote(vote: Mapping[str, Any] | None) -> str:
     if vote is None:
         return "-"
     return "for none" if vote["block_hash"] is None else str(vote["block_hash"])

@@ -17,8 +17,8 @@ from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node, NodeKey
 from agentworld_node.cli.output import console, errors, moment, print_pairs, print_rows
 
-PAGE = 256
-MOST_LETTERS = 1024
+PAGE_SIZE = 256
+MAX_LETTERS_PER_COMMAND = 1024
 """The maximum number of dead letters that one signed command can name."""
 Numbers = Annotated[list[int], typer.Argument(help="Numbers of letters, from `dead-letters list`.", metavar="NUMBER")]
 letters_app = command_group("dead-letters", "Alerts that no sink took: see them, send them again, drop them.")
@@ -32,15 +32,15 @@ async def list_letters(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """List the dead letters (alerts that could not be delivered), oldest first."""
-    found = []
+    all_letters = []
     for url in await validator_urls(node, gateway):
         async with GatewayClient(url) as client:
-            said = NodeStatus.from_json(await client.status())
-            letters = [letter async for letter in _letters(client, after, count + 1)]
-            found += [{"node_id": said.node_id, **letter} for letter in letters[:count]]
+            status = NodeStatus.from_json(await client.status())
+            letters = [letter async for letter in _fetch_letters(client, after, count + 1)]
+            all_letters += [{"node_id": status.node_id, **letter} for letter in letters[:count]]
             if len(letters) > count:
-                shown = f"{count} of {said.alerts.dead} dead letters of {said.node_id}"
-                errors.print(f"[yellow]note[/] these are {shown}; `--after {letters[-2]['number']}` shows the next")
+                page_note = f"{count} of {status.alerts.dead} dead letters of {status.node_id}"
+                errors.print(f"[yellow]note[/] these are {page_note}; `--after {letters[-2]['number']}` shows the next")
     columns = ["Validator", "Number", "Since", "Code", "About", "Sink", "Attempts", "Last answer"]
     rows = [
         [
@@ -48,9 +48,9 @@ async def list_letters(
             *(letter["alert"]["code"], letter["alert"]["node_id"], letter["sink"]),
             *(letter["attempts"], letter["error"] or "there was no room to wait"),
         ]
-        for letter in found
+        for letter in all_letters
     ]
-    return Answer(found, lambda: print_rows(columns, rows, empty="there are no dead letters"))
+    return Answer(all_letters, lambda: print_rows(columns, rows, empty="there are no dead letters"))
 
 
 @command(letters_app, "show")
@@ -60,18 +60,18 @@ async def show_letter(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show one dead letter and the alert that it contains."""
-    async with GatewayClient(await _one(node, gateway)) as client:
-        found = await client.dead_letters(number - 1, limit=1)
-    if not found or found[0]["number"] != number:
+    async with GatewayClient(await _single_validator_url(node, gateway)) as client:
+        letters = await client.dead_letters(number - 1, limit=1)
+    if not letters or letters[0]["number"] != number:
         raise NotFound(
             "there is no such dead letter", field="NUMBER", value=number, remedy="it may have been delivered"
         )
-    facts = {
+    summary = {
         name.removesuffix("_ms"): moment(value) if name.endswith("_ms") else value
-        for name, value in {**found[0]["alert"], **found[0]}.items()
+        for name, value in {**letters[0]["alert"], **letters[0]}.items()
         if name != "alert"
     }
-    return Answer(found[0], lambda: print_pairs(f"Dead letter {number}", facts.items()))
+    return Answer(letters[0], lambda: print_pairs(f"Dead letter {number}", summary.items()))
 
 
 @command(letters_app, "replay")
@@ -85,7 +85,7 @@ async def replay_letters(
 
     Without numbers, each validator resends as many dead letters as fit into one replay run.
     """
-    urls = [await _one(node, gateway)] if numbers else await validator_urls(node, gateway)
+    urls = [await _single_validator_url(node, gateway)] if numbers else await validator_urls(node, gateway)
     count = sum(
         [(await send_alerts_command(url, key, action=REPLAY, letters=tuple(numbers)))["letters"] for url in urls]
     )
@@ -107,31 +107,38 @@ async def drop_letters(
     if [bool(numbers), everything, sink is not None].count(True) != 1:
         remedy = "give their numbers, --sink or --all"
         raise InvalidField("name letters, a sink, or all of them", field="NUMBER", remedy=remedy)
-    url = await _one(node, gateway)
+    url = await _single_validator_url(node, gateway)
     if sink is not None:
         async with GatewayClient(url) as client:
-            numbers = [letter["number"] async for letter in _letters(client) if letter["sink"] == sink]
-    parts = [tuple(numbers[start : start + MOST_LETTERS]) for start in range(0, len(numbers), MOST_LETTERS)]
+            numbers = [letter["number"] async for letter in _fetch_letters(client) if letter["sink"] == sink]
+    batches = [
+        tuple(numbers[start : start + MAX_LETTERS_PER_COMMAND])
+        for start in range(0, len(numbers), MAX_LETTERS_PER_COMMAND)
+    ]
     # A command without numbers deletes all dead letters of the node.
-    orders = [()] if everything else parts
-    count = sum([(await send_alerts_command(url, key, action=DROP, letters=part))["letters"] for part in orders])
+    selections = [()] if everything else batches
+    count = sum(
+        [(await send_alerts_command(url, key, action=DROP, letters=selection))["letters"] for selection in selections]
+    )
     return Answer({"dropped": count}, lambda: console.print(f"{count} dead letters are deleted"))
 
 
-async def _letters(client: GatewayClient, after: int = 0, count: int = sys.maxsize) -> AsyncIterator[dict[str, Any]]:
+async def _fetch_letters(
+    client: GatewayClient, after: int = 0, count: int = sys.maxsize
+) -> AsyncIterator[dict[str, Any]]:
     """Yield up to ``count`` dead letters of a node whose numbers are greater than ``after``."""
-    while count > 0 and (found := await client.dead_letters(after, limit=min(count, PAGE))):
-        for letter in found:
+    while count > 0 and (page := await client.dead_letters(after, limit=min(count, PAGE_SIZE))):
+        for letter in page:
             yield letter
-        after, count = found[-1]["number"], count - len(found)
+        after, count = page[-1]["number"], count - len(page)
 
 
-async def _one(node: str | None, gateway: str) -> str:
+async def _single_validator_url(node: str | None, gateway: str) -> str:
     """Return the URL of the one validator that the command applies to.
 
     Each validator numbers its dead letters independently, so this raises InvalidField if there are several candidates.
     """
-    found = await validator_urls(node, gateway, silent=True)
-    if len(found) != 1:
+    urls = await validator_urls(node, gateway, silent=True)
+    if len(urls) != 1:
         raise InvalidField("is required: each validator numbers its own letters", field="--node")
-    return found[0]
+    return urls[0]

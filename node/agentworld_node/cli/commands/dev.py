@@ -81,17 +81,17 @@ from agentworld_node.supervisor.supervisor import Supervisor
 from agentworld_node.supervisor.world_dir import WorldFolder, last_port
 from agentworld_node.util.interpreter import check_interpreter
 
-LOOK_SECONDS = 0.1
-PATIENCE_SECONDS = 60.0
-OWN_WORLDS = ".dev"  # A world name cannot contain a dot, so this cannot collide with a world.
+POLL_SECONDS = 0.1
+GATEWAY_TIMEOUT_SECONDS = 60.0
+DEV_WORLDS_DIR = ".dev"  # A world name cannot contain a dot, so this cannot collide with a world.
 GATEWAY_PORT = 8080
 STALE_BASE = "stale_base"
-FEW = 3
+EVENTS_PER_INTERVAL = 3
 """The number of similar events shown per throttle interval; enough to try a rule by hand."""
 
 # Bookkeeping and governance events are hidden by prefix, except for the kinds on the second line.
-_UNTOLD = ("step.", "nonces.", "artifact.", "proposal.", "manifest.", "module.")
-_TOLD = ("module.emitted", "module.call_failed")
+_HIDDEN_PREFIXES = ("step.", "nonces.", "artifact.", "proposal.", "manifest.", "module.")
+_SHOWN_KINDS = ("module.emitted", "module.call_failed")
 
 
 @command(app)
@@ -136,49 +136,51 @@ async def dev(
     Keys: space pauses and resumes the world, s runs one step, and + and - change the speed.
     """
     parameters = parameters_of(files, settings)
-    sources = [_Source(file, parameters.get(file)) for file in files]
-    folder = own_folder(files[0])
-    address = gateway or running_gateway(folder)
+    sources = [_WatchedFile(file, parameters.get(file)) for file in files]
+    world_dir = dev_world_dir(files[0])
+    address = gateway or running_gateway(world_dir)
     if fresh:
-        _begin_again(folder, address)
+        _reset_dev_world(world_dir, address)
     async with contextlib.AsyncExitStack() as stack:
-        world: asyncio.Task[None] | None = None
+        world_task: asyncio.Task[None] | None = None
         if address is None:
-            flags = [flag for flag, given in (("--all", everything), ("--quiet", quiet), ("--share", share)) if given]
-            options = [*(f"--set={one}" for one in settings or []), *flags]
-            own = await stack.enter_async_context(_own_world(folder, files, options, output))
-            address, world = own[0], own[1]
-        workshop = await stack.enter_async_context(_workshop(address, _name_of(files[0]), output))
-        if share and (behind := folder_behind(address)):
-            links = await invite(behind)
+            flags = [flag for flag, is_set in (("--all", everything), ("--quiet", quiet), ("--share", share)) if is_set]
+            options = [*(f"--set={setting}" for setting in settings or []), *flags]
+            started = await stack.enter_async_context(_run_dev_world(world_dir, files, options, output))
+            address, world_task = started[0], started[1]
+        session = await stack.enter_async_context(_open_session(address, _world_name_for(files[0]), output))
+        if share and (shared_dir := folder_behind(address)):
+            links = await invite(shared_dir)
             if output is Output.json:
                 print_json(links.document)
             else:
                 links.show()
-        stack.callback(workshop.begin_again)
-        works = [
-            workshop.watch(sources, prune=prune),
-            workshop.tell(everything=everything or output is Output.json, quiet=quiet),
-            workshop.tell_repeats(),
+        stack.callback(session.flush_repeat_counts)
+        jobs = [
+            session.watch(sources, prune=prune),
+            session.print_events(everything=everything or output is Output.json, quiet=quiet),
+            session.print_repeat_counts(),
         ]
         if output is not Output.json:
-            works.append(follow_keys(address, stays=not world))
-        await _until_ended(works, world)
-    if world is None:
-        _say(output, {"gateway": address}, f"the world at {address} goes on, with the rules that are in force")
+            jobs.append(follow_keys(address, stays=not world_task))
+        await _run_until_stopped(jobs, world_task)
+    if world_task is None:
+        _print_message(
+            output, {"gateway": address}, f"the world at {address} goes on, with the rules that are in force"
+        )
 
 
-async def _until_ended(works: Sequence[Coroutine[Any, Any, Any]], world: asyncio.Task[None] | None) -> None:
+async def _run_until_stopped(jobs: Sequence[Coroutine[Any, Any, Any]], world_task: asyncio.Task[None] | None) -> None:
     """Run ``jobs`` concurrently until SIGTERM or SIGINT arrives, a job ends, or the world stops.
 
     The remaining jobs are then cancelled. If a job failed, its exception is raised.
     """
-    ended = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, ended.set)
-    tasks = [asyncio.create_task(work) for work in (*works, ended.wait())]
+    interrupted = asyncio.Event()
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(signal_number, interrupted.set)
+    tasks = [asyncio.create_task(job) for job in (*jobs, interrupted.wait())]
     try:
-        await asyncio.wait([*tasks, *([world] if world else [])], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([*tasks, *([world_task] if world_task else [])], return_when=asyncio.FIRST_COMPLETED)
     finally:
         for task in tasks:
             task.cancel()
@@ -188,117 +190,119 @@ async def _until_ended(works: Sequence[Coroutine[Any, Any, Any]], world: asyncio
             raise result
 
 
-def own_folder(file: Path) -> Path:
+def dev_world_dir(file: Path) -> Path:
     """Return the directory of the dev world for a rules file.
 
     It is unique to the file's path and stable across runs.
     """
     path = file.resolve()
-    return default_base() / OWN_WORLDS / f"{_name_of(path)}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
+    return (
+        default_base() / DEV_WORLDS_DIR / f"{_world_name_for(path)}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
+    )
 
 
-def running_gateway(own: Path) -> str | None:
+def running_gateway(dev_dir: Path) -> str | None:
     """Return the gateway of the running world to use without ``--gateway``, or None if one must be started.
 
     The dev world in ``dev_dir`` takes precedence over the world on the default port.
     """
     running = [world for world in local_worlds() if world.running]
     for world in running:
-        if world.folder == own:
+        if world.folder == dev_dir:
             return world.gateway
     default_port = port_here(DEFAULT_GATEWAY)
     return next((world.gateway for world in running if port_here(world.gateway) == default_port), None)
 
 
-def _name_of(file: Path) -> str:
+def _world_name_for(file: Path) -> str:
     """Derive a valid world name from the name of a rules file."""
     return id_like(file.stem)[:40].rstrip("-") or "rules"
 
 
-def _begin_again(folder: Path, gateway: str | None) -> None:
+def _reset_dev_world(world_dir: Path, gateway: str | None) -> None:
     """Delete the blocks and keys of the dev world, for ``--fresh``.
 
     Raises InvalidField if ``gateway`` is set, which means that the command targets a running world.
     """
     if gateway is not None:
-        remedy = "end the other `agentworld dev` first" if is_running(folder) else "leave --fresh out"
+        remedy = "end the other `agentworld dev` first" if is_running(world_dir) else "leave --fresh out"
         raise InvalidField(f"the rules are for the world at {gateway}, which runs", field="--fresh", remedy=remedy)
-    if folder.exists():
-        clear_world(folder)
+    if world_dir.exists():
+        clear_world(world_dir)
 
 
 @contextlib.asynccontextmanager
-async def _own_world(
-    folder: Path, files: Sequence[Path], options: Sequence[str], output: Output
+async def _run_dev_world(
+    world_dir: Path, files: Sequence[Path], options: Sequence[str], output: Output
 ) -> AsyncIterator[tuple[str, asyncio.Task[None]]]:
     """Run the dev world in this process, creating it if needed, and yield its gateway URL and supervisor task.
 
     On exit, stop the world and print the command that resumes it, including the command-line ``options``.
     """
     check_interpreter()
-    name = _name_of(files[0])
-    known = local_world(folder)
-    reading = small_world(name, gateway={"replicas": 0}) if known is None else Reading((), ())
-    WorldFolder(folder).prepare()
-    log_to(folder / "supervisor.log")
+    name = _world_name_for(files[0])
+    existing = local_world(world_dir)
+    reading = small_world(name, gateway={"replicas": 0}) if existing is None else Reading((), ())
+    WorldFolder(world_dir).prepare()
+    log_to(world_dir / "supervisor.log")
     raise_open_file_limit()
-    port = None if is_free(last_port(folder, name) or GATEWAY_PORT) else 0
-    supervisor = Supervisor(folder, port=port)
-    for notice in migration_notices(folder):
-        _say(output, {"notice": notice}, notice)
-    says = f"starting the world {name}; it runs until Ctrl-C, and what happens in it is kept in {folder}"
-    _say(output, {"world": name, "data": str(folder)}, says)
-    running = asyncio.create_task(
-        supervisor.run(reading.given, ready=lambda _applied: remember(folder, str(files[0].resolve().parent)))
+    port = None if is_free(last_port(world_dir, name) or GATEWAY_PORT) else 0
+    supervisor = Supervisor(world_dir, port=port)
+    for notice in migration_notices(world_dir):
+        _print_message(output, {"notice": notice}, notice)
+    message = f"starting the world {name}; it runs until Ctrl-C, and what happens in it is kept in {world_dir}"
+    _print_message(output, {"world": name, "data": str(world_dir)}, message)
+    supervisor_task = asyncio.create_task(
+        supervisor.run(reading.given, ready=lambda _applied: remember(world_dir, str(files[0].resolve().parent)))
     )
     try:
-        while not supervisor.state.runs and not running.done():
+        while not supervisor.state.runs and not supervisor_task.done():
             if supervisor.state.obstacle:
                 raise NotAvailable(f"the world does not run: {supervisor.state.obstacle}")
-            await asyncio.sleep(LOOK_SECONDS)
-        if running.done():
-            await running
+            await asyncio.sleep(POLL_SECONDS)
+        if supervisor_task.done():
+            await supervisor_task
             raise NotAvailable("the world was stopped while it started")
         gateway = supervisor.state.gateway
-        _say(output, {"gateway": gateway}, f"see the world in a browser: {gateway}")
-        yield gateway, running
+        _print_message(output, {"gateway": gateway}, f"see the world in a browser: {gateway}")
+        yield gateway, supervisor_task
     finally:
         supervisor.stop()
-        await running
-        again = shlex.join(["agentworld", "dev", *map(str, files), *options])
-        says = f"the world {name} has stopped; go on where it was: {again}\nkeep it running: agentworld up --detach"
-        _say(output, {"world": name, "stopped": True}, f"{says} {words_for(folder)}")
+        await supervisor_task
+        resume_command = shlex.join(["agentworld", "dev", *map(str, files), *options])
+        message = f"the world {name} has stopped; go on where it was: {resume_command}\nkeep it running: agentworld up --detach"
+        _print_message(output, {"world": name, "stopped": True}, f"{message} {words_for(world_dir)}")
 
 
 @contextlib.asynccontextmanager
-async def _workshop(gateway: str, name: str, output: Output) -> AsyncIterator[_Workshop]:
+async def _open_session(gateway: str, name: str, output: Output) -> AsyncIterator[_DevSession]:
     """Connect to a world, register the two agents that propose and approve changes, and yield the session.
 
     Raises Unauthorized unless a single governance key on this machine can change the world's rules.
     """
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
-        alone = "leave --gateway out for a world of your own"
+        dev_world_hint = "leave --gateway out for a world of your own"
         if folder_behind(gateway) is None:
-            says = "the governance key of the world there is not on this machine"
-            remedy = f"{alone}, or propose the change: agentworld module publish"
-            raise Unauthorized(says, field="--gateway", value=gateway, remedy=remedy)
+            message = "the governance key of the world there is not on this machine"
+            remedy = f"{dev_world_hint}, or propose the change: agentworld module publish"
+            raise Unauthorized(message, field="--gateway", value=gateway, remedy=remedy)
         if directory.governance_threshold > 1:
-            says = f"{directory.governance_threshold} governance keys must sign each change of this world"
-            remedy = f"{alone}, or propose the change: agentworld module publish"
-            raise Unauthorized(says, field="--gateway", value=gateway, remedy=remedy)
-        client.patience = PATIENCE_SECONDS  # Validating a module's code takes a while on a slow machine.
+            message = f"{directory.governance_threshold} governance keys must sign each change of this world"
+            remedy = f"{dev_world_hint}, or propose the change: agentworld module publish"
+            raise Unauthorized(message, field="--gateway", value=gateway, remedy=remedy)
+        client.patience = GATEWAY_TIMEOUT_SECONDS  # Validating a module's code takes a while on a slow machine.
         signer = governance_signers([], gateway, directory)[0]
         agents = [
-            Agent(signer, world_id=genesis.world_id, actor_id=f"{DEV_AGENT_PREFIX}{name}{part}")
-            for part in ("", "-second")  # The author of a proposal cannot approve it.
+            Agent(signer, world_id=genesis.world_id, actor_id=f"{DEV_AGENT_PREFIX}{name}{suffix}")
+            for suffix in ("", "-second")  # The author of a proposal cannot approve it.
         ]
         for agent in agents:
             await ConnectedAgent(client, agent).register()
-        yield _Workshop(client, gateway, agents, output)
+        yield _DevSession(client, gateway, agents, output)
 
 
-class _Source:
+class _WatchedFile:
     """A watched source file, and the currently active version of the module built from it."""
 
     def __init__(self, file: Path, parameters: Mapping[str, object] | None):
@@ -310,11 +314,11 @@ class _Source:
         self.saves = Saves(file, needed_files)
         self.was_tried = False
         self.module_id = ""
-        self.in_force = ""
+        self.active_label = ""
         self.start: str | None = None
 
 
-class _Workshop:
+class _DevSession:
     """Activates the rules in the watched files whenever they are saved, and prints the resulting events."""
 
     def __init__(self, client: GatewayClient, gateway: str, agents: Sequence[Agent], output: Output):
@@ -322,28 +326,28 @@ class _Workshop:
         self._gateway = gateway
         self._governor = Governor(client, agents[0])
         self._approver = agents[1]
-        self._ours = [agent.actor_id for agent in agents]
+        self._own_agent_ids = [agent.actor_id for agent in agents]
         self._output = output
-        self._suggested: set[str] = set()
-        self._repeats: Repeats[Text] = Repeats()
+        self._suggested_kinds: set[str] = set()
+        self._throttle: Repeats[Text] = Repeats()
         self._checked_ids: set[str] | None = None
         self._reported_tables: set[tuple[str, str]] = set()
 
-    async def watch(self, sources: Sequence[_Source], *, prune: bool) -> None:
+    async def watch(self, sources: Sequence[_WatchedFile], *, prune: bool) -> None:
         """Poll the source files and activate each saved change, until cancelled."""
         while True:
-            await self.take_saves(sources, prune=prune)
-            await asyncio.sleep(LOOK_SECONDS)
+            await self.reload_saved_files(sources, prune=prune)
+            await asyncio.sleep(POLL_SECONDS)
 
-    async def take_saves(self, sources: Sequence[_Source], *, prune: bool) -> None:
+    async def reload_saved_files(self, sources: Sequence[_WatchedFile], *, prune: bool) -> None:
         """Activate the files that were saved since the last call, and report active modules that have no file."""
         for source in sources:
             if source.saves.look():
-                await self._take(source)
+                await self._reload(source)
                 source.was_tried = True
             elif source.saves.has_gone:
-                says = f"{source.file} is gone or empty; its rules stay active until it has new ones"
-                _say(self._output, {"file": str(source.file), "gone": True}, says)
+                message = f"{source.file} is gone or empty; its rules stay active until it has new ones"
+                _print_message(self._output, {"file": str(source.file), "gone": True}, message)
                 source.was_tried = True
         module_ids = {source.module_id for source in sources}
         if module_ids == self._checked_ids or not all(source.was_tried for source in sources):
@@ -367,7 +371,7 @@ class _Workshop:
         name, document = f"{module.module_id} {module.version}", dataclasses.asdict(module)
         if module.from_dev and prune:
             await self._governor.deactivate(module.module_id, reason="agentworld dev --prune", approver=self._approver)
-            _say(self._output, {"deactivated": document}, f"{name} is deactivated; its state and rows stay")
+            _print_message(self._output, {"deactivated": document}, f"{name} is deactivated; its state and rows stay")
             return
         if module.from_dev:
             remedy = "to deactivate it, run dev again with --prune"
@@ -375,7 +379,7 @@ class _Workshop:
             words = ("module", "deactivate", module.module_id, "--reason", "unused")
             remedy = f"to deactivate it: {format_command(*words, gateway=self._gateway)}"
         message = f"{name} is still active, but was not built from these files; {remedy}"
-        _say(self._output, {"other_module": document}, Text(message, "yellow" if module.from_dev else "dim"))
+        _print_message(self._output, {"other_module": document}, Text(message, "yellow" if module.from_dev else "dim"))
 
     async def _report_unused_tables(self, module_id: str, module: ModuleFile) -> None:
         for table, count in (await find_unused_tables(self._client, module)).items():
@@ -384,9 +388,9 @@ class _Workshop:
                 message = f"{module_id} no longer uses the table {table}, which still has {count} rows"
                 remedy = "if you renamed it, move the rows with a @migration"
                 document = {"module_id": module_id, "unused_table": table, "rows": count}
-                _say(self._output, document, Text(f"{message}; {remedy}", "yellow"))
+                _print_message(self._output, document, Text(f"{message}; {remedy}", "yellow"))
 
-    async def tell(self, *, everything: bool, quiet: bool) -> None:
+    async def print_events(self, *, everything: bool, quiet: bool) -> None:
         """Print the world's events until cancelled, except for governance and bookkeeping events.
 
         Unless ``everything`` is set, agent moves are hidden and repeated events are throttled. With ``quiet``, only
@@ -395,62 +399,64 @@ class _Workshop:
         async for block in self._client.events(patience=math.inf):
             for event in filter(is_failure if quiet else None, block["events"]):
                 line = Text.assemble((f"{block['height']}  ", "bold"), told(event))
-                if self._is_told(event) and (everything or self._is_news(event, line)):
-                    _say(self._output, event, line)
+                if self._is_relevant(event) and (everything or self._passes_throttle(event, line)):
+                    _print_message(self._output, event, line)
 
-    def _is_news(self, event: Mapping[str, Any], line: Text) -> bool:
+    def _passes_throttle(self, event: Mapping[str, Any], line: Text) -> bool:
         """Count an event in the throttle, and return whether to print it now. Agent moves are never printed."""
         if event["kind"] == AGENT_MOVED:
             return False
-        taken = event["kind"] == ACTION_TAKEN and f"did {event['payload']['kind']}"
-        what = trouble_of(event) or taken or Event.from_json(event).name
-        return self._repeats.is_shown(what, line, now=time.monotonic(), few=1 if is_failure(event) else FEW)
+        action_label = event["kind"] == ACTION_TAKEN and f"did {event['payload']['kind']}"
+        throttle_key = trouble_of(event) or action_label or Event.from_json(event).name
+        return self._throttle.is_shown(
+            throttle_key, line, now=time.monotonic(), few=1 if is_failure(event) else EVENTS_PER_INTERVAL
+        )
 
-    async def tell_repeats(self) -> None:
+    async def print_repeat_counts(self) -> None:
         """Periodically print how often throttled events have occurred, until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            self._say_repeats(self._repeats.due(time.monotonic()))
+            await asyncio.sleep(POLL_SECONDS)
+            self._print_counts(self._throttle.due(time.monotonic()))
 
-    def begin_again(self) -> None:
+    def flush_repeat_counts(self) -> None:
         """Print the pending counts of throttled events, and reset the throttle."""
-        self._say_repeats(self._repeats.end())
+        self._print_counts(self._throttle.end())
 
-    def _say_repeats(self, found: Sequence[tuple[Text, int]]) -> None:
-        for line, count in found:
+    def _print_counts(self, counts: Sequence[tuple[Text, int]]) -> None:
+        for line, count in counts:
             console.print(Text.assemble(line, (f"  ({count} times so far)", "bold")))
 
-    def _is_told(self, event: Mapping[str, Any]) -> bool:
+    def _is_relevant(self, event: Mapping[str, Any]) -> bool:
         """Return False for bookkeeping and governance events, and for events of this session's own agents."""
-        is_ours = event["payload"].get("actor_id") in self._ours
-        return not is_ours and (event["kind"] in _TOLD or not event["kind"].startswith(_UNTOLD))
+        is_ours = event["payload"].get("actor_id") in self._own_agent_ids
+        return not is_ours and (event["kind"] in _SHOWN_KINDS or not event["kind"].startswith(_HIDDEN_PREFIXES))
 
-    async def _take(self, source: _Source) -> None:
+    async def _reload(self, source: _WatchedFile) -> None:
         """Build and activate the module of one source file, and print the result or the error.
 
         After a transient error, the file is tried again at the next poll.
         """
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
             module = await asyncio.to_thread(read_module, source.file, parameters=source.parameters)
-            version, height = await self._enact(module)
+            version, height = await self._activate(module)
         except AgentWorldError as error:
             if _is_transient(error):
                 source.saves.again()
             print_error(error, self._output)
-            if source.in_force and self._output is not Output.json:
-                console.print(f"{source.in_force} stays in force", style="dim")
+            if source.active_label and self._output is not Output.json:
+                console.print(f"{source.active_label} stays in force", style="dim")
             return
         module_id = source.module_id = str(module.manifest["module_id"])
-        is_first = not source.in_force
-        source.in_force = f"{module_id} {version}"
-        seconds = round(time.monotonic() - began, 1)
-        says = f"{source.in_force} is in force"
+        is_first = not source.active_label
+        source.active_label = f"{module_id} {version}"
+        seconds = round(time.monotonic() - started_at, 1)
+        message = f"{source.active_label} is in force"
         if height is not None:
-            says += f" since height {height} ({seconds} s)"
-        self.begin_again()
-        found = {"module_id": module_id, "version": version, "height": height, "seconds": seconds}
-        _say(self._output, found, Text(says, "green"))
+            message += f" since height {height} ({seconds} s)"
+        self.flush_repeat_counts()
+        document = {"module_id": module_id, "version": version, "height": height, "seconds": seconds}
+        _print_message(self._output, document, Text(message, "green"))
         try:
             await self._report_unused_tables(module_id, module)
             await self._report_kept_state(source, module)
@@ -460,21 +466,21 @@ class _Workshop:
             print_error(error, self._output)
         if self._output is Output.json:
             return
-        if is_first and (first := _example(module)) and first[0] not in self._suggested:
-            self._suggested.add(first[0])
-            console.print(f"try it: {format_command('submit', *first, gateway=self._gateway)}", markup=False)
+        if is_first and (example_action := _example_action(module)) and example_action[0] not in self._suggested_kinds:
+            self._suggested_kinds.add(example_action[0])
+            console.print(f"try it: {format_command('submit', *example_action, gateway=self._gateway)}", markup=False)
 
-    async def _report_kept_state(self, source: _Source, module: ModuleFile) -> None:
+    async def _report_kept_state(self, source: _WatchedFile, module: ModuleFile) -> None:
         """Tell the user that a changed ``start`` does not replace the state that the module already has."""
         start = start_of(module.script)
         if self._output is Output.json or start == source.start:
             return
-        kept = await read_record(self._client, ModuleStateRecord, source.module_id)
-        if kept is not None and kept.state != initial_state(module.code):
+        stored = await read_record(self._client, ModuleStateRecord, source.module_id)
+        if stored is not None and stored.state != initial_state(module.code):
             console.print(f"{source.module_id} goes on with the state that it has; --fresh begins again", style="dim")
         source.start = start
 
-    async def _enact(self, module: ModuleFile) -> tuple[str, int | None]:
+    async def _activate(self, module: ModuleFile) -> tuple[str, int | None]:
         """Activate a module, under a free version if its own is taken, and return the version and the activation
         height.
 
@@ -498,10 +504,10 @@ def _is_transient(error: AgentWorldError) -> bool:
     return isinstance(error, TimedOut | GatewayUnreachable) or error.code == STALE_BASE
 
 
-def _example(module: ModuleFile) -> tuple[str, str] | None:
+def _example_action(module: ModuleFile) -> tuple[str, str] | None:
     """Return the kind and JSON payload of an example action that the module handles, or None if it handles none."""
-    found = example_of(module.script)
-    if found is None:
+    action = example_of(module.script)
+    if action is None:
         manifest = parse_manifest(module.manifest)
         subscriptions, schemas = (
             manifest.subscriptions,
@@ -510,12 +516,12 @@ def _example(module: ModuleFile) -> tuple[str, str] | None:
         kinds = [kind for item in subscriptions if item.stage != POST_EVENT for kind in item.kinds if "*" not in kind]
         if not kinds:
             return None
-        found = kinds[0], example(schemas.get(kinds[0], {}))
-    action_kind, payload = found
+        action = kinds[0], example(schemas.get(kinds[0], {}))
+    action_kind, payload = action
     return action_kind, EXAMPLES.get(action_kind) or json.dumps(payload)
 
 
-def _say(output: Output, document: Any, text: str | Text) -> None:
+def _print_message(output: Output, document: Any, text: str | Text) -> None:
     """Print ``document`` for JSON output, and ``text`` otherwise."""
     if output is Output.json:
         print_json(document)

@@ -33,33 +33,33 @@ async def diff(
     The source is not trusted: both states are rebuilt from the journals, and their hashes, certificates and state roots
     are verified. If the verification fails, the command names the first invalid height and exits with code 4.
     """
-    async with open_source(source or gateway) as place:
-        genesis = await check_trusted(place, genesis_hash)
+    async with open_source(source or gateway) as world_source:
+        genesis = await check_trusted(world_source, genesis_hash)
         with progress_bar("replaying journals") as advance:
-            found = await changes_between(place, genesis, start, end, progress=advance)
+            changes = await changes_between(world_source, genesis, start, end, progress=advance)
 
-    def for_people() -> None:
-        shown = [item for item in found.keys if everything or item.group not in ("meta", "near", "nonce", "rows")]
-        console.print(f"[bold]Height {start} to {end}[/]: state root {found.from_root} to {found.to_root}")
+    def print_text() -> None:
+        shown = [item for item in changes.keys if everything or item.group not in ("meta", "near", "nonce", "rows")]
+        console.print(f"[bold]Height {start} to {end}[/]: state root {changes.from_root} to {changes.to_root}")
         if shown:
             columns = ["", "Key", "What", "Events", "Last event", "Height", "Action"]
             print_rows(columns, [_change_row(item) for item in shown])
-        elif not found.keys:
+        elif not changes.keys:
             console.print("nothing changed")
-        if hidden := len(found.keys) - len(shown):
+        if hidden := len(changes.keys) - len(shown):
             console.print(f"[dim]and {hidden} keys of counters and used nonces; --all shows them[/]")
 
-    return Answer(found.as_dict(), for_people)
+    return Answer(changes.as_dict(), print_text)
 
 
 def _change_row(item: KeyChange) -> tuple[object, ...]:
     sign = {"added": Text("+", "green"), "removed": Text("-", "red"), "changed": Text("~", "yellow")}[item.change]
     last = item.last
     action = last.action_id or None
-    return sign, item.key, _what(item), item.events, last.kind, last.height, action
+    return sign, item.key, _describe_change(item), item.events, last.kind, last.height, action
 
 
-def _what(item: KeyChange) -> str:
+def _describe_change(item: KeyChange) -> str:
     """Describe a state change: the fields that differ, or the whole value if the key was added or removed."""
     if isinstance(item.before, dict) and isinstance(item.after, dict):
         names = [name for name in item.after if item.before.get(name) != item.after[name]]

@@ -32,8 +32,8 @@ from agentworld_node.util.input_files import read_file
 
 directory_app = command_group("directory", "Who may sign, epoch by epoch, proven from the genesis on.")
 
-BLOCK_SECONDS = 60.0
-LOOK_SECONDS = 0.5
+INCLUSION_TIMEOUT_SECONDS = 60.0
+POLL_SECONDS = 0.5
 
 Epoch = Annotated[int, typer.Argument(metavar="EPOCH", min=1)]
 
@@ -46,9 +46,9 @@ async def show(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show the validators of an epoch, their keys and the governance keys."""
-    chain, _ = await _proven(source or gateway, genesis_hash)
-    found = _epoch(chain, epoch or chain.directories[-1].directory.epoch)
-    return Answer(_facts(found), lambda: _print_directory(found))
+    chain, _ = await _verify_chain(source or gateway, genesis_hash)
+    scheduled = _find_epoch(chain, epoch or chain.directories[-1].directory.epoch)
+    return Answer(_directory_document(scheduled), lambda: _print_directory(scheduled))
 
 
 @command(directory_app)
@@ -56,7 +56,7 @@ async def history(
     genesis_hash: GenesisHash = None, source: SourceOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
     """List all epochs of the membership directory, with the first height and the signers of each."""
-    chain, _ = await _proven(source or gateway, genesis_hash)
+    chain, _ = await _verify_chain(source or gateway, genesis_hash)
     rows = [
         (
             item.directory.epoch, item.effective_height, len(item.directory.members), len(item.directory.revoked),
@@ -65,7 +65,7 @@ async def history(
         for item in chain.directories
     ]  # fmt: skip
     columns = ["Epoch", "From height", "Members", "Revoked keys", "Reason", "Signed by"]
-    return Answer([_facts(item) for item in chain.directories], lambda: print_rows(columns, rows))
+    return Answer([_directory_document(item) for item in chain.directories], lambda: print_rows(columns, rows))
 
 
 @command(directory_app)
@@ -77,10 +77,12 @@ async def diff(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show how the membership directory differs between two epochs."""
-    chain, _ = await _proven(source or gateway, genesis_hash)
-    found = diff_directories(_epoch(chain, one).directory, _epoch(chain, other).directory)
-    rows = [list(item.values()) for item in found]
-    return Answer(found, lambda: print_rows(["What", f"Epoch {one}", f"Epoch {other}"], rows, empty="nothing differs"))
+    chain, _ = await _verify_chain(source or gateway, genesis_hash)
+    differences = diff_directories(_find_epoch(chain, one).directory, _find_epoch(chain, other).directory)
+    rows = [list(item.values()) for item in differences]
+    return Answer(
+        differences, lambda: print_rows(["What", f"Epoch {one}", f"Epoch {other}"], rows, empty="nothing differs")
+    )
 
 
 @command(directory_app)
@@ -95,27 +97,30 @@ async def verify(
     Exits with code 4 if the chain from the genesis to that height is invalid, and with code 3 if the height has not
     been reached yet.
     """
-    chain, report = await _proven(source or gateway, genesis_hash, height)
-    at = max(chain.height, 1)
-    found = chain.scheduled_at(at)
+    chain, report = await _verify_chain(source or gateway, genesis_hash, height)
+    verified_height = max(chain.height, 1)
+    scheduled = chain.scheduled_at(verified_height)
     proof = [
         f"the genesis is {report.genesis_hash}" + ("" if genesis_hash else ", as it is there; pin it: --genesis-hash"),
-        f"governance signed every directory from the genesis to epoch {found.directory.epoch}",
+        f"governance signed every directory from the genesis to epoch {scheduled.directory.epoch}",
     ]
     if report.signers:
         proof.append(
-            f"a quorum signed each block from {report.from_height} to {at}; this one: {', '.join(report.signers)}"
+            f"a quorum signed each block from {report.from_height} to {verified_height}; this one: {', '.join(report.signers)}"
         )
     if report.from_height > 1:
         proof.append(f"a quorum signed the state after block {report.from_height - 1}, which names the epochs before")
 
-    def for_people() -> None:
-        console.print(f"At height {at} these could sign:")
-        _print_directory(found)
+    def print_text() -> None:
+        console.print(f"At height {verified_height} these could sign:")
+        _print_directory(scheduled)
         for sentence in proof:
             console.print(f"[green]checked[/] {sentence}")
 
-    return Answer({"height": at, **_facts(found), "signers": report.signers, "proof": proof}, for_people)
+    return Answer(
+        {"height": verified_height, **_directory_document(scheduled), "signers": report.signers, "proof": proof},
+        print_text,
+    )
 
 
 @command(directory_app)
@@ -133,36 +138,38 @@ async def restore(
     """
     rows: list[dict[str, Any]] = []
     async with GatewayClient(gateway) as client:
-        newest = (await client.directory()).epoch
-        held = await _held(source, genesis_hash)
-        for directory in [item for item in held if item.epoch > newest] or held[-1:]:
+        latest_epoch = (await client.directory()).epoch
+        directories = await _load_directories(source, genesis_hash)
+        for directory in [item for item in directories if item.epoch > latest_epoch] or directories[-1:]:
             row = {"epoch": directory.epoch, "hash": directory_hash(directory), "status": "refused", "reason": ""}
             rows.append(row)
             try:
-                row["status"] = await _restored(client, directory, wait=directory is not held[-1])
+                row["status"] = await _submit_directory(client, directory, wait=directory is not directories[-1])
             except GatewayError as error:
                 if error.status >= 500:
                     raise
                 row |= {"reason": error.reason, "message": str(error)}
                 break
     refused = rows[-1]["status"] == "refused"
-    shown = [(row["epoch"], row["status"], row["reason"], row.get("message", "")) for row in rows]
-    return Answer(rows, lambda: print_rows(["Epoch", "Status", "Reason", "Message"], shown), FAILED if refused else 0)
+    table_rows = [(row["epoch"], row["status"], row["reason"], row.get("message", "")) for row in rows]
+    return Answer(
+        rows, lambda: print_rows(["Epoch", "Status", "Reason", "Message"], table_rows), FAILED if refused else 0
+    )
 
 
-async def _held(source: str, genesis_hash: str | None) -> list[Directory]:
+async def _load_directories(source: str, genesis_hash: str | None) -> list[Directory]:
     """Return the membership directories of a source, oldest first.
 
     A file that contains a single directory is returned unverified, and the receiving node verifies it.
     """
-    alone = _alone(Path(source))
-    if alone is not None:
-        return [alone]
-    chain, _ = await _proven(source, genesis_hash)
+    single = _read_directory_file(Path(source))
+    if single is not None:
+        return [single]
+    chain, _ = await _verify_chain(source, genesis_hash)
     return [item.directory for item in chain.directories]
 
 
-def _alone(path: Path) -> Directory | None:
+def _read_directory_file(path: Path) -> Directory | None:
     """Return the membership directory in a file, or None if ``path`` is not a file that contains just one."""
     if not path.is_file():
         return None
@@ -173,64 +180,64 @@ def _alone(path: Path) -> Directory | None:
     return decode(Directory, read_file(path, field="SOURCE"))
 
 
-async def _restored(client: GatewayClient, directory: Directory, *, wait: bool) -> str:
+async def _submit_directory(client: GatewayClient, directory: Directory, *, wait: bool) -> str:
     """Submit a membership directory for restore, and return the status that the node reports.
 
     With ``wait``, poll until a block includes it, because the node accepts the next epoch only then. Raises TimedOut if
     no block includes it in time.
     """
-    until = time.monotonic() + BLOCK_SECONDS
+    deadline = time.monotonic() + INCLUSION_TIMEOUT_SECONDS
     while True:
         status = str((await client.publish_directory(directory, restore=True))["status"])
         if not wait or status != "waiting":
             return status
-        if time.monotonic() >= until:
-            says = f"epoch {directory.epoch} waits for a block"
-            raise TimedOut(says, field="SOURCE", remedy="see why the world does not move, then run this again")
-        await asyncio.sleep(LOOK_SECONDS)
+        if time.monotonic() >= deadline:
+            message = f"epoch {directory.epoch} waits for a block"
+            raise TimedOut(message, field="SOURCE", remedy="see why the world does not move, then run this again")
+        await asyncio.sleep(POLL_SECONDS)
 
 
-async def _proven(
-    place: str, genesis_hash: str | None, height: int | None = None
+async def _verify_chain(
+    location: str, genesis_hash: str | None, height: int | None = None
 ) -> tuple[ChainLinks, VerificationReport]:
     """Verify the chain at ``location`` up to ``height`` (default: the latest), and return it with the report.
 
     Blocks before the nearest signed snapshot are skipped.
     """
-    async with open_source(place) as source:
+    async with open_source(location) as source:
         verifier = Verifier(await source.genesis(), trusted_genesis=genesis_hash)
         tip = await source.tip()
-        newest = 0 if tip is None else tip.height
-        start = max(1, min(height or newest, newest))
+        tip_height = 0 if tip is None else tip.height
+        start = max(1, min(height or tip_height, tip_height))
         with progress_bar("verifying") as advance:
             report = await verifier.verify(source, start=start, up_to=height, progress=advance)
         return verifier.chain, report
 
 
-def _epoch(chain: ChainLinks, epoch: int) -> ScheduledDirectory:
-    for found in chain.directories:
-        if found.directory.epoch == epoch:
-            return found
-    newest = chain.directories[-1].directory.epoch
-    raise NotFound(f"the newest epoch is {newest}", field="EPOCH", value=epoch)
+def _find_epoch(chain: ChainLinks, epoch: int) -> ScheduledDirectory:
+    for scheduled in chain.directories:
+        if scheduled.directory.epoch == epoch:
+            return scheduled
+    latest_epoch = chain.directories[-1].directory.epoch
+    raise NotFound(f"the newest epoch is {latest_epoch}", field="EPOCH", value=epoch)
 
 
-def _facts(found: ScheduledDirectory) -> dict[str, Any]:
+def _directory_document(scheduled: ScheduledDirectory) -> dict[str, Any]:
     return {
-        "directory_hash": found.directory_hash,
-        "effective_height": found.effective_height,
-        "quorum_weight": quorum_weight(found.directory),
-        **document(found.directory),
+        "directory_hash": scheduled.directory_hash,
+        "effective_height": scheduled.effective_height,
+        "quorum_weight": quorum_weight(scheduled.directory),
+        **document(scheduled.directory),
     }
 
 
-def _print_directory(found: ScheduledDirectory) -> None:
-    directory = found.directory
+def _print_directory(scheduled: ScheduledDirectory) -> None:
+    directory = scheduled.directory
     print_pairs(
         f"Epoch {directory.epoch}",
         [
-            ("hash", found.directory_hash),
-            ("in force from", f"height {found.effective_height}"),
+            ("hash", scheduled.directory_hash),
+            ("in force from", f"height {scheduled.effective_height}"),
             ("quorum", f"weight {quorum_weight(directory)} of {total_weight(directory)} ({directory.fault_model})"),
             ("governance keys", ", ".join(key.key_id for key in directory.governance)),
             ("of which must sign", directory.governance_threshold),

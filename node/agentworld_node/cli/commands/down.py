@@ -24,20 +24,22 @@ async def down(
 
     Its data is kept, and `agentworld up` resumes it.
     """
-    folder = named_folder(world, data) if world else data or only_running()
-    says = f"stopped; start it again with: agentworld up {words_for(folder)}"
-    if not await stop_world(folder):
-        says = "stopped; its folder had been deleted, so nothing is left of that world"
-    if lacks := _lacks_in_bucket(folder):
-        says = f"{says}\nkeep its folder: {lacks}"
-    return Answer({"status": "stopped", "data": str(folder), "bucket_problem": lacks}, lambda: print_line(says))
+    world_dir = named_folder(world, data) if world else data or only_running()
+    message = f"stopped; start it again with: agentworld up {words_for(world_dir)}"
+    if not await stop_world(world_dir):
+        message = "stopped; its folder had been deleted, so nothing is left of that world"
+    if bucket_problem := _incomplete_backup_warning(world_dir):
+        message = f"{message}\nkeep its folder: {bucket_problem}"
+    return Answer(
+        {"status": "stopped", "data": str(world_dir), "bucket_problem": bucket_problem}, lambda: print_line(message)
+    )
 
 
-def _lacks_in_bucket(folder: Path) -> str:
+def _incomplete_backup_warning(world_dir: Path) -> str:
     """Return the warning about an incomplete bucket backup that a stopped world's nodes logged last.
 
     Returns an empty string if no node logged one, or if any node logged that the backup is complete.
     """
-    said = [last_line(file).partition("the bucket ") for file in sorted(folder.glob("nodes/*/log"))]
-    lacks = [f"the bucket {words}" for _, _, words in said if words.startswith("lacks ")]
-    return lacks[0] if lacks and not any(words.startswith("has all ") for _, _, words in said) else ""
+    last_lines = [last_line(file).partition("the bucket ") for file in sorted(world_dir.glob("nodes/*/log"))]
+    warnings = [f"the bucket {text}" for _, _, text in last_lines if text.startswith("lacks ")]
+    return warnings[0] if warnings and not any(text.startswith("has all ") for _, _, text in last_lines) else ""

@@ -24,43 +24,43 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, Agen
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.util.input_files import typed_text
 
-effects = command_group(
+effect_app = command_group(
     "effect", "Effects: what modules ask for outside of the world; a signed receipt settles each of them once."
 )
 
-Intent = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of the effect.")]
+EffectNumber = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of the effect.")]
 
 
-@command(effects, "list")
+@command(effect_app, "list")
 async def list_effects(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List the effects that are waiting for a receipt, as reported by the node (not verified)."""
     async with GatewayClient(gateway) as client:
-        found = [item.as_dict() for item in await waiting_effects(client)]
+        pending = [item.as_dict() for item in await waiting_effects(client)]
     columns = ["N", "Kind", "Module", "Capability", "Since height", "Until height"]
     names = ("intent", "kind", "module_id", "cap_ref", "tick", "expires_tick")
-    rows = [[item[name] or None for name in names] for item in found]
-    return Answer({"effects": found}, lambda: print_rows(columns, rows, empty="no effect waits for a receipt"))
+    rows = [[item[name] or None for name in names] for item in pending]
+    return Answer({"effects": pending}, lambda: print_rows(columns, rows, empty="no effect waits for a receipt"))
 
 
-@command(effects)
-async def show(number: Intent, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
+@command(effect_app)
+async def show(number: EffectNumber, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Show a pending effect and its parameters, which are verified against the hash in the state."""
     async with GatewayClient(gateway) as client:
         record = await read_effect(client, number)
         params = render(await read_params(client, number, record))
     fields = ("kind", "module_id", "cap_ref", "tick", "expires_tick", "params_hash")
-    facts = {name: getattr(record, name) for name in fields}
+    summary = {name: getattr(record, name) for name in fields}
 
-    def for_people() -> None:
-        print_pairs(f"Effect {number}", facts.items())
+    def print_text() -> None:
+        print_pairs(f"Effect {number}", summary.items())
         console.print_json(data=params)
 
-    return Answer({"intent": number, **facts, "params": params}, for_people)
+    return Answer({"intent": number, **summary, "params": params}, print_text)
 
 
-@command(effects)
+@command(effect_app)
 async def settle(
-    number: Intent,
+    number: EffectNumber,
     receipt: Annotated[
         str,
         typer.Argument(metavar="RECEIPT", help='JSON: {"status": "done" or "failed", "result": …}; also cost_cents.'),
@@ -83,7 +83,7 @@ async def settle(
 
     Each effect can be settled only once.
     """
-    given = _receipt(receipt)
+    outcome = _parse_receipt(receipt)
     if key is None:
         async with GatewayClient(gateway) as client:
             signer = governance_signers([], gateway, await client.directory())[0]
@@ -92,23 +92,23 @@ async def settle(
     name = agent or f"worker-{signer.key_id[:12]}"
     async with connect(gateway, key=signer, agent=name, patience=30) as worker:
         await worker.register()
-        taken = await EffectWorker(worker.client, worker.agent).settle(number, **given)
-    status, height, action_id = given["status"], taken["height"], taken["action_id"]
+        action_receipt = await EffectWorker(worker.client, worker.agent).settle(number, **outcome)
+    status, height, action_id = outcome["status"], action_receipt["height"], action_receipt["action_id"]
     return Answer(
         {"intent": number, "status": status, "height": height, "action_id": action_id},
         lambda: console.print(f"Effect {number} is settled as {status} at height {height} by action {action_id}"),
     )
 
 
-def _receipt(text: str) -> dict[str, Any]:
+def _parse_receipt(text: str) -> dict[str, Any]:
     """Parse the JSON receipt from the command line into ``status``, ``result`` and ``cost_cents``.
 
     Raises InvalidField if it is malformed.
     """
-    given: Value = parse(typed_text(text, field="RECEIPT"), field="RECEIPT")
-    if not isinstance(given, dict) or not {"status", "result"} <= given.keys() <= {"status", "result", "cost_cents"}:
+    fields: Value = parse(typed_text(text, field="RECEIPT"), field="RECEIPT")
+    if not isinstance(fields, dict) or not {"status", "result"} <= fields.keys() <= {"status", "result", "cost_cents"}:
         raise InvalidField("must be an object of status, result and maybe cost_cents", field="RECEIPT", value=text)
-    cost = given.get("cost_cents")
+    cost = fields.get("cost_cents")
     if cost is not None and (type(cost) is not int or cost < 0):
         raise InvalidField("must be a whole number from 0", field="RECEIPT.cost_cents", value=cost)
-    return {"status": str(given["status"]), "result": given["result"], "cost_cents": cost}
+    return {"status": str(fields["status"]), "result": fields["result"], "cost_cents": cost}

@@ -18,13 +18,13 @@ from agentworld_node.cli.formats import print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption
 from agentworld_node.cli.output import errors, value_text
 
-_COLUMNS = ("height", "time_ms", "event")
+_STANDARD_COLUMNS = ("height", "time_ms", "event")
 """The columns that every event has."""
-_FORMULA = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
+_FORMULA_PREFIXES = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
 """Characters that make a spreadsheet evaluate a cell as a formula, even after leading whitespace."""
 
 
-class Rows(StrEnum):
+class TableFormat(StrEnum):
     """The output formats of ``agentworld events``."""
 
     csv = "csv"
@@ -43,9 +43,9 @@ async def events(
     to: Annotated[str, typer.Option("--to", metavar="HEIGHT", help="Last height; HEAD is the newest block.")] = "HEAD",
     gateways: GatewaysOption = [DEFAULT_GATEWAY],  # noqa: B006 - typer copies it
     output: Annotated[
-        Rows,
+        TableFormat,
         typer.Option("--output", "-o", help="A table, the same for Excel, or a JSON object a line."),
-    ] = Rows.csv,
+    ] = TableFormat.csv,
 ) -> None:
     """Print past events as a table for a spreadsheet or notebook, and exit.
 
@@ -59,23 +59,23 @@ async def events(
     if not is_head and not (to.isascii() and to.isdecimal() and start <= int(to) < 2**63):
         raise InvalidField("must be HEAD, or a height that is not before --from", field="--to", value=to)
     async with GatewayClient(",".join(gateways)) as client:
-        found = await client.table(kinds or "*", start=start, to=None if is_head else int(to))
-    rows = [row for row in found if kinds or row.get("world_event", row["event"]) not in HIDDEN_KINDS]
+        all_rows = await client.table(kinds or "*", start=start, to=None if is_head else int(to))
+    rows = [row for row in all_rows if kinds or row.get("world_event", row["event"]) not in HIDDEN_KINDS]
     if not rows:
         errors.print("[dim]nothing like this has happened in these blocks[/]")
-    if output is Rows.json:
+    if output is TableFormat.json:
         for row in rows:
             print_json(row)
         return
-    names = list(dict.fromkeys([*_COLUMNS, *(name for row in rows for name in row)]))
-    if output is Rows.excel:
+    names = list(dict.fromkeys([*_STANDARD_COLUMNS, *(name for row in rows for name in row)]))
+    if output is TableFormat.excel:
         sys.stdout.write("\ufeff")  # Excel needs the byte order mark to recognize UTF-8.
     writer = csv.writer(sys.stdout, lineterminator="\n")
-    writer.writerow(map(_cell, names))
-    writer.writerows([_cell(row[name]) if name in row else "" for name in names] for row in rows)
+    writer.writerow(map(_csv_cell, names))
+    writer.writerows([_csv_cell(row[name]) if name in row else "" for name in names] for row in rows)
 
 
-def _cell(value: Any) -> str:
+def _csv_cell(value: Any) -> str:
     """Format a value as a CSV cell, escaping text that a spreadsheet would evaluate (CSV injection)."""
     text = visible(value_text(value, limit=None))
-    return f"'{text}" if isinstance(value, str) and value.lstrip().startswith(_FORMULA) else text
+    return f"'{text}" if isinstance(value, str) and value.lstrip().startswith(_FORMULA_PREFIXES) else text

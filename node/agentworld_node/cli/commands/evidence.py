@@ -38,11 +38,11 @@ evidence_app = command_group("evidence", "Proofs that a validator voted twice.")
 async def list_evidence(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List the equivocation proofs that a node has stored."""
     async with GatewayClient(gateway) as client:
-        found = [_facts(item) for item in (await client.evidence()).items]
+        summaries = [_summarize_proof(item) for item in (await client.evidence()).items]
     columns = ["Validator", "Height", "Round", "Phase", "One vote", "Other vote", "Evidence"]
     names = ("validator", "height", "round", "phase", "first", "second", "hash")
-    rows = [[item[name] for name in names] for item in found]
-    return Answer(found, lambda: print_rows(columns, rows, empty="no validator is known to have voted twice"))
+    rows = [[item[name] for name in names] for item in summaries]
+    return Answer(summaries, lambda: print_rows(columns, rows, empty="no validator is known to have voted twice"))
 
 
 @command(evidence_app, "show")
@@ -60,13 +60,13 @@ async def show_evidence(
     async with GatewayClient(gateway) as client:
         matching = [item for item in (await client.evidence()).items if evidence_id(item).startswith(evidence)]
         if len(matching) != 1:
-            says = "several proofs begin with these digits" if matching else "the node holds no such proof"
-            raise NotFound(says, field="HASH", value=evidence, remedy="see agentworld evidence list")
-        facts = _facts(matching[0])
+            message = "several proofs begin with these digits" if matching else "the node holds no such proof"
+            raise NotFound(message, field="HASH", value=evidence, remedy="see agentworld evidence list")
+        summary = _summarize_proof(matching[0])
         if save is not None:
-            _write(save, encode(await with_directories(matching[0], client)))
-            facts["file"] = str(save)
-    return _answer("Evidence", facts)
+            _save_file(save, encode(await with_directories(matching[0], client)))
+            summary["file"] = str(save)
+    return _proof_answer("Evidence", summary)
 
 
 @command(evidence_app, "check")
@@ -108,40 +108,40 @@ async def check_evidence(
     """
     if genesis is not None:
         check_hash(genesis, field="--genesis-hash")
-    keys = keys_of(public_key or [])
-    found = read_proof(file)
-    _check_options(found, {"--public-key": bool(keys), "--source": bool(source), "--genesis-hash": bool(genesis)})
-    if isinstance(found, Equivocation) and source:
-        async with open_source(source) as place:
-            found = await with_directories(found, place)
-    proof = found if isinstance(found, Equivocation) else found.evidence
-    facts = _facts(proof)
+    keys = parse_public_keys(public_key or [])
+    evidence = read_proof(file)
+    _check_options(evidence, {"--public-key": bool(keys), "--source": bool(source), "--genesis-hash": bool(genesis)})
+    if isinstance(evidence, Equivocation) and source:
+        async with open_source(source) as world_source:
+            evidence = await with_directories(evidence, world_source)
+    proof = evidence if isinstance(evidence, Equivocation) else evidence.evidence
+    summary = _summarize_proof(proof)
     try:
-        if isinstance(found, Equivocation):
-            check_under_keys(found, keys)
-            facts |= {"world": proof.first.world_id, "epoch": proof.first.directory_epoch}
+        if isinstance(evidence, Equivocation):
+            verify_with_keys(evidence, keys)
+            summary |= {"world": proof.first.world_id, "epoch": proof.first.directory_epoch}
         else:
-            epoch = check_evidence_file(found, trusted_genesis=genesis).epoch
-            said_by = "file" if source is None else "source"
-            unpinned = "" if genesis else f"  (as the {said_by} says; pin it with --genesis-hash)"
-            facts |= {"epoch": epoch, "genesis": genesis_hash(found.genesis) + unpinned}
+            epoch = check_evidence_file(evidence, trusted_genesis=genesis).epoch
+            genesis_origin = "file" if source is None else "source"
+            unpinned = "" if genesis else f"  (as the {genesis_origin} says; pin it with --genesis-hash)"
+            summary |= {"epoch": epoch, "genesis": genesis_hash(evidence.genesis) + unpinned}
     except AgentWorldError as error:
         height = proof.first.height
         raise VerificationFailed(f"nothing is proven: {error}", height=height, cause_code=error.code) from error
-    return _answer("Proven: it voted twice", facts)
+    return _proof_answer("Proven: it voted twice", summary)
 
 
-def _check_options(found: Equivocation | EvidenceFile, given: Mapping[str, bool]) -> None:
+def _check_options(evidence: Equivocation | EvidenceFile, is_set: Mapping[str, bool]) -> None:
     """Raise InvalidField unless the validator's keys come from exactly one place: the file or one option."""
-    if isinstance(found, EvidenceFile):
+    if isinstance(evidence, EvidenceFile):
         for option in ("--public-key", "--source"):
-            if given[option]:
+            if is_set[option]:
                 raise InvalidField("says nothing here: the file brings its own directories", field=option)
-    elif given["--public-key"]:
+    elif is_set["--public-key"]:
         for option in ("--source", "--genesis-hash"):
-            if given[option]:
+            if is_set[option]:
                 raise InvalidField(f"says nothing beside {option}; give one of them", field="--public-key")
-    elif not given["--source"]:
+    elif not is_set["--source"]:
         raise InvalidField(
             "holds both signed messages and no keys",
             field="FILE",
@@ -149,26 +149,26 @@ def _check_options(found: Equivocation | EvidenceFile, given: Mapping[str, bool]
         )
 
 
-def _facts(item: Equivocation) -> dict[str, Any]:
-    first, second = item.first, item.second
+def _summarize_proof(proof: Equivocation) -> dict[str, Any]:
+    first, second = proof.first, proof.second
     return {
-        "hash": evidence_id(item),
-        "validator": offender_of(item),
+        "hash": evidence_id(proof),
+        "validator": offender_of(proof),
         "height": first.height,
         "round": f"{first.term}.{first.attempt}",
-        "phase": phase_name(item),
+        "phase": phase_name(proof),
         "first": first.block_hash,
         "second": second.block_hash,
         "keys": sorted({first.key_id, second.key_id}),
     }
 
 
-def _answer(title: str, facts: dict[str, Any]) -> Answer:
-    shown = {**facts, "first": facts["first"] or "for none", "keys": ", ".join(facts["keys"])}
-    return Answer(facts, lambda: print_pairs(title, [(name.replace("_", " "), shown[name]) for name in shown]))
+def _proof_answer(title: str, summary: dict[str, Any]) -> Answer:
+    shown = {**summary, "first": summary["first"] or "for none", "keys": ", ".join(summary["keys"])}
+    return Answer(summary, lambda: print_pairs(title, [(name.replace("_", " "), shown[name]) for name in shown]))
 
 
-def _write(path: Path, data: bytes) -> None:
+def _save_file(path: Path, data: bytes) -> None:
     try:
         path.write_bytes(data)
     except OSError as error:
@@ -179,7 +179,7 @@ def _write(path: Path, data: bytes) -> None:
 
 FILE_LIMIT = 64 * 1024 * 1024
 
-_KINDS: dict[int, type[Equivocation | EvidenceFile]] = {
+_TYPES_BY_SCHEMA: dict[int, type[Equivocation | EvidenceFile]] = {
     kind.SCHEMA_NUMBER: kind  # type: ignore[union-attr]
     for kind in (Equivocation, EvidenceFile)
 }
@@ -204,7 +204,7 @@ def read_proof(path: Path) -> Equivocation | EvidenceFile:
         encoded = base64.b64decode("".join(text.split()), validate=True) if text else data
     except ValueError as error:
         raise InvalidField(f"holds no proof, as base64: {error}", field="FILE", value=path, remedy=_REMEDY) from error
-    kind = _KINDS.get(schema_number(encoded) or 0)
+    kind = _TYPES_BY_SCHEMA.get(schema_number(encoded) or 0)
     if kind is None:
         raise InvalidField("holds no proof", field="FILE", value=path, remedy=_REMEDY)
     try:
@@ -224,7 +224,7 @@ async def with_directories(proof: Equivocation, source: WorldSource) -> Evidence
     return EvidenceFile(genesis=genesis, directories=tuple(directories), evidence=proof)
 
 
-def keys_of(texts: Sequence[str]) -> list[KeyEntry]:
+def parse_public_keys(texts: Sequence[str]) -> list[KeyEntry]:
     """Parse public keys of 64 hex digits each, or raise InvalidField."""
     for text in texts:
         if not _PUBLIC_KEY.fullmatch(text):
@@ -233,18 +233,18 @@ def keys_of(texts: Sequence[str]) -> list[KeyEntry]:
     return [key_entry(bytes.fromhex(text), 1) for text in texts]
 
 
-def check_under_keys(proof: Equivocation, keys: Sequence[KeyEntry]) -> None:
+def verify_with_keys(proof: Equivocation, keys: Sequence[KeyEntry]) -> None:
     """Raise an AgentWorldError unless ``keys`` signed both messages of the proof and the messages conflict."""
-    given = {key.key_id for key in keys}
+    key_ids = {key.key_id for key in keys}
     for signed in (proof.first, proof.second):
-        if signed.key_id not in given:
-            says = f"is the key of a {signed.SCHEMA_NAME}, and not one that was given"  # type: ignore[union-attr]
+        if signed.key_id not in key_ids:
+            message = f"is the key of a {signed.SCHEMA_NAME}, and not one that was given"  # type: ignore[union-attr]
             remedy = "compare it with status.keys[].keyId of the MembershipKey"
-            raise Unauthorized(says, field="key_id", value=signed.key_id, remedy=remedy)
-    check_equivocation(proof, _directory_of(proof, keys))
+            raise Unauthorized(message, field="key_id", value=signed.key_id, remedy=remedy)
+    check_equivocation(proof, _build_stub_directory(proof, keys))
 
 
-def _directory_of(proof: Equivocation, keys: Sequence[KeyEntry]) -> Directory:
+def _build_stub_directory(proof: Equivocation, keys: Sequence[KeyEntry]) -> Directory:
     """Build an unsigned membership directory that lists only the accused validator with ``keys``.
 
     It is only good for verifying this proof.

@@ -32,15 +32,17 @@ async def export(
     Every block is replayed, so only a valid history is exported. The archive is a plain, reproducible tar file: the
     same blocks and certificates always give the same hash.
     """
-    async with open_source(source or gateway) as place:
+    async with open_source(source or gateway) as world_source:
         with progress_bar("exporting") as advance:
             report = await export_archive(
-                place,
+                world_source,
                 file,
                 height=height,
                 trusted_genesis=genesis_hash,
                 sandbox=new_sandbox(),
                 progress=advance,
             )
-    facts = report.as_dict()
-    return Answer(facts, lambda: print_pairs("Exported", [(name.replace("_", " "), facts[name]) for name in facts]))
+    summary = report.as_dict()
+    return Answer(
+        summary, lambda: print_pairs("Exported", [(name.replace("_", " "), summary[name]) for name in summary])
+    )

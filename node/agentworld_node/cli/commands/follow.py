@@ -47,29 +47,29 @@ async def follow(
     """
     if to is not None and to < (start or 1):
         raise InvalidField("is before --from", field="--to", value=to)
-    wanted = EventFilter(tuple(kinds or ()), agent and check_id(agent, field="--agent"))
+    event_filter = EventFilter(tuple(kinds or ()), agent and check_id(agent, field="--agent"))
     async with GatewayClient(",".join(gateways)) as client:
-        newest = (await client.status())["head"]["height"]
-        first = start or max(newest, 1)
-        last = min(newest, to or newest) if no_follow else to
-        if first > newest:
-            what = "no block has been committed yet" if newest == 0 else f"the newest height is {newest}"
+        head_height = (await client.status())["head"]["height"]
+        first = start or max(head_height, 1)
+        last = min(head_height, to or head_height) if no_follow else to
+        if first > head_height:
+            notice = "no block has been committed yet" if head_height == 0 else f"the newest height is {head_height}"
             waiting = "" if no_follow else f"; waiting for {first}"
-            errors.print(f"[dim]{what}{waiting}[/]")
-        seen = 0
-        async for block in client.events(first, to=last, patience=math.inf, wanted=wanted):
+            errors.print(f"[dim]{notice}{waiting}[/]")
+        printed = 0
+        async for block in client.events(first, to=last, patience=math.inf, wanted=event_filter):
             if output is Output.json:
                 print_json(block)
             else:
-                _print_block(block, untold=() if kinds else HIDDEN_KINDS)
-            seen += 1
-            if seen == count:
+                _print_block(block, hidden_kinds=() if kinds else HIDDEN_KINDS)
+            printed += 1
+            if printed == count:
                 return
 
 
-def _print_block(document: Mapping[str, Any], *, untold: Sequence[str]) -> None:
-    says = f" {document['block_hash']} by {document['proposer_id']} term {document['term']}"
-    console.print(Text.assemble((str(document["height"]), "bold"), (says, "dim")))
-    for event in document["events"]:
-        if event["kind"] not in untold:
+def _print_block(block: Mapping[str, Any], *, hidden_kinds: Sequence[str]) -> None:
+    details = f" {block['block_hash']} by {block['proposer_id']} term {block['term']}"
+    console.print(Text.assemble((str(block["height"]), "bold"), (details, "dim")))
+    for event in block["events"]:
+        if event["kind"] not in hidden_kinds:
             console.print(Text.assemble("  ", told(event)))

@@ -85,36 +85,36 @@ async def fork(
     check_id(name, field="--as")
     parameters = parameters_of(module or [], settings)
     modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
-    folder = data or default_base() / name
-    with new_folder(folder) as temporary:
-        async with _opened(source or gateway, bucket, filename or [], region, genesis_hash) as place:
-            genesis = await check_trusted(place, genesis_hash)
+    world_dir = data or default_base() / name
+    with new_folder(world_dir) as staging_dir:
+        async with _open_origin(source or gateway, bucket, filename or [], region, genesis_hash) as world_source:
+            genesis = await check_trusted(world_source, genesis_hash)
             if genesis.world_id == name:
-                says = "is the name of the other world, and what agents sign for one would count in both"
-                raise InvalidField(says, field="--as", value=name, remedy="choose a name of its own")
+                message = "is the name of the other world, and what agents sign for one would count in both"
+                raise InvalidField(message, field="--as", value=name, remedy="choose a name of its own")
             with progress_bar("reading the journals") as advance:
-                chain = await chain_at(place, genesis, height, progress=advance)
-        first = export_fork_state(chain)
+                chain = await chain_at(world_source, genesis, height, progress=advance)
+        initial_state = export_fork_state(chain)
         versions = [(with_new_version(item.manifest, chain.tree), item.code) for item in modules]
-        new = [(manifest, code) for manifest, code in versions if manifest is not None]
-        spec: dict[str, Any] = genesis_spec(first, [manifest for manifest, _ in new])
+        new_modules = [(manifest, code) for manifest, code in versions if manifest is not None]
+        spec: dict[str, Any] = genesis_spec(initial_state, [manifest for manifest, _ in new_modules])
         if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
             spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"
         reading = small_world(name, genesis=spec)
-        fill(temporary, reading, first, new, sandbox=new_sandbox())
-    return _made(name, folder, chain, [manifest for manifest, _ in new])
+        fill(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
+    return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules])
 
 
-def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]]) -> Answer:
+def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: list[dict[str, Value]]) -> Answer:
     """Return the command's result: the fork's origin, its modules, and how to start it."""
     port = "" if is_free(8080) else " --port 0"
-    modules = [module_label(manifest) for manifest in new]
-    replaced = {manifest["module_id"] for manifest in new}
+    modules = [module_label(manifest) for manifest in new_manifests]
+    replaced = {manifest["module_id"] for manifest in new_manifests}
     table = open_table(chain.tree)
-    old = [] if table is None else [item for item in table.modules if item.module_id not in replaced]
-    kept = ", ".join(f"{item.module_id} {item.version}" for item in old)
+    old_modules = [] if table is None else [item for item in table.modules if item.module_id not in replaced]
+    old_names = ", ".join(f"{item.module_id} {item.version}" for item in old_modules)
 
-    def for_people() -> None:
+    def print_text() -> None:
         pairs = [
             ("world", name),
             ("goes on from", f"{chain.world_id}, height {chain.height}"),
@@ -123,12 +123,14 @@ def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]
         ]
         if modules:
             pairs.append(("new rules", ", ".join(modules)))
-            if kept:
-                pairs.append(("old rules", f"{kept} (a file replaces the rules of its own name)"))
-        pairs.append(("data", shlex.quote(str(folder))))
+            if old_names:
+                pairs.append(("old rules", f"{old_names} (a file replaces the rules of its own name)"))
+        pairs.append(("data", shlex.quote(str(world_dir))))
         print_pairs("Another future", pairs)
-        print_line(f"start it: agentworld up {words_for(folder)}{port}")
-        print_line(f"change it while it runs: edit {shlex.quote(str(folder / EDITABLE))}, and `agentworld apply -f` it")
+        print_line(f"start it: agentworld up {words_for(world_dir)}{port}")
+        print_line(
+            f"change it while it runs: edit {shlex.quote(str(world_dir / EDITABLE))}, and `agentworld apply -f` it"
+        )
 
     document = {
         "world": name,
@@ -140,21 +142,21 @@ def _made(name: str, folder: Path, chain: ChainState, new: list[dict[str, Value]
             "state_root": chain.state_root,
         },
         "modules": modules,
-        "data": str(folder),
+        "data": str(world_dir),
     }
-    return Answer(document, for_people)
+    return Answer(document, print_text)
 
 
 @asynccontextmanager
-async def _opened(
-    place: str, bucket: str | None, files: list[Path], region: str, genesis_hash: str | None
+async def _open_origin(
+    location: str, bucket: str | None, files: list[Path], region: str, genesis_hash: str | None
 ) -> AsyncIterator[WorldSource]:
     """Open the world to fork: in ``bucket`` if it is set, and otherwise at the address or path ``location``."""
     if bucket is None:
-        async with open_source(place) as source:
+        async with open_source(location) as source:
             yield source
         return
     from agentworld_node.cli.bucket_restore import open_bucket  # The bucket client is slow to import.
 
-    async with open_bucket(bucket, documents_in(files), region=region, genesis_hash=genesis_hash) as (found, _):
-        yield found
+    async with open_bucket(bucket, documents_in(files), region=region, genesis_hash=genesis_hash) as (bucket_source, _):
+        yield bucket_source

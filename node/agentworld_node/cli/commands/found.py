@@ -56,51 +56,59 @@ def found(
     genesis. If none of the cards belongs to this machine, it only writes the genesis to a file, to be signed with
     `agentworld governance sign`.
     """
-    given = [given_card(item) for item in cards]
-    make = _genesis_maker(check_id(world, field="WORLD"), given, threshold, filename or [])
-    draft = make(unix_ms())
-    if not any(address_of(member) for one in given for member in one.members):
+    party_cards = [given_card(item) for item in cards]
+    build_draft = _create_genesis_builder(check_id(world, field="WORLD"), party_cards, threshold, filename or [])
+    draft = build_draft(unix_ms())
+    if not any(address_of(member) for card in party_cards for member in card.members):
         remedy = "one at least makes it again: agentworld card --address HOST:PORT"
         raise InvalidField("none has an address, so the parties cannot reach each other", field="CARD", remedy=remedy)
     print_genesis(draft)
-    folder = _folder_of(given, data)
-    if folder is None:
+    world_dir = _find_own_party_dir(party_cards, data)
+    if world_dir is None:
         print_note(
             "No card is of this machine. If you are a party, give yours too; this genesis is for Kubernetes alone."
         )
         return prepared(draft, None)
-    with open_party(None, folder, [], new=True) as party:
+    with open_party(None, world_dir, [], new=True) as party:
         # After an interruption, reuse the stored genesis so that the invitation that was already sent stays valid.
-        if begun := party.home.unsigned().get(draft.file_name):
-            copy = read_draft(begun, file=draft.file_name)
-            draft = copy if same_document(copy, make(cast("Genesis", copy.document).created_at_ms)) else draft
+        if stored := party.home.unsigned().get(draft.file_name):
+            stored_draft = read_draft(stored, file=draft.file_name)
+            draft = (
+                stored_draft
+                if same_document(stored_draft, build_draft(cast("Genesis", stored_draft.document).created_at_ms))
+                else draft
+            )
         genesis = cast("Genesis", draft.document)
         check_founder(party, draft)
         invitation = build_invitation(genesis.directory, genesis_hash(bare(genesis)))
         print_note(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:
-            async with meeting(party.home, party.topology, invitation.peers) as met:
-                return await met.collect(draft, waits=create_wait_reporter())
+            async with meeting(party.home, party.topology, invitation.peers) as exchange:
+                return await exchange.collect(draft, waits=create_wait_reporter())
 
         party.begin(asyncio.run(collect()), invitation.peers)
-    return up(data=folder, port=port, detach=detach, output=output)
+    return up(data=world_dir, port=port, detach=detach, output=output)
 
 
-def _folder_of(cards: Sequence[Card], data: Path | None) -> Path | None:
+def _find_own_party_dir(cards: Sequence[Card], data: Path | None) -> Path | None:
     """Return the directory of the first local party that one of ``cards`` belongs to, or None.
 
     If ``data`` is set, only that directory is considered, and InvalidField is raised if no card belongs to it.
     """
-    folders = [data] if data else [world.folder for world in local_worlds()]
-    held = {signer.key_id: folder for folder in folders for signer in WorldFolder(folder).all_signers()}
-    found = next((held[card.governance.key_id] for card in cards if card.governance.key_id in held), None)
-    if found is None and data is not None:
+    world_dirs = [data] if data else [world.folder for world in local_worlds()]
+    dir_by_key_id = {
+        signer.key_id: world_dir for world_dir in world_dirs for signer in WorldFolder(world_dir).all_signers()
+    }
+    party_dir = next(
+        (dir_by_key_id[card.governance.key_id] for card in cards if card.governance.key_id in dir_by_key_id), None
+    )
+    if party_dir is None and data is not None:
         raise InvalidField("is the party of none of the cards", field="--data", value=data, remedy="give its card too")
-    return found
+    return party_dir
 
 
-def _genesis_maker(
+def _create_genesis_builder(
     world_id: str, cards: Sequence[Card], threshold: int | None, files: Sequence[Path]
 ) -> Callable[[int], Draft]:
     """Return a function that builds the unsigned genesis for a given creation time in milliseconds.
@@ -111,14 +119,14 @@ def _genesis_maker(
     worlds = [item for item in reading.given if isinstance(item.resource, World)]
     if len(worlds) != 1:
         raise InvalidField("must hold one World", field="--file", value=", ".join(map(str, files)))
-    modules, given = first_modules(worlds[0], reading.config_maps), cast("World", worlds[0].resource)
-    world = dataclasses.replace(given, spec=dataclasses.replace(given.spec, world_id=world_id))
+    modules, resource = first_modules(worlds[0], reading.config_maps), cast("World", worlds[0].resource)
+    world = dataclasses.replace(resource, spec=dataclasses.replace(resource.spec, world_id=world_id))
 
-    def make(now_ms: int) -> Draft:
+    def build_draft(now_ms: int) -> Draft:
         genesis = shared_genesis(world, cards, threshold=threshold, created_at_ms=now_ms, modules=modules)
         draft = Draft(document=genesis, names={card.governance.key_id: card.party for card in cards})
         if len(draft.encode()) > MAX_DRAFT_BYTES:
             raise TooLarge(f"the genesis of a shared world has {MAX_DRAFT_BYTES} bytes at most", field="--file")
         return draft
 
-    return make
+    return build_draft

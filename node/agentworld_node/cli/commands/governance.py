@@ -85,17 +85,17 @@ async def directory(
 
     If the world is run from manifests, edit the manifests instead. Otherwise the world reverts to the values in them.
     """
-    latest, gone = await latest_directory(gateway), remove or []
-    for key_id in gone:
+    latest, removed_ids = await latest_directory(gateway), remove or []
+    for key_id in removed_ids:
         if key_id not in [key.key_id for key in latest.governance]:
             raise InvalidField("is no governance key", field="--remove-key", value=key_id, remedy="see keys list")
-    added = [key_entry(_public_key(text), 1) for text in add or ()]
+    added = [key_entry(_parse_public_key(text), 1) for text in add or ()]
     changes = DirectoryChanges(
-        governance=[*(key for key in latest.governance if key.key_id not in gone), *added],
+        governance=[*(key for key in latest.governance if key.key_id not in removed_ids), *added],
         governance_threshold=threshold,
         reason=typed_text(reason, field="--reason"),
     )
-    return _proposed(latest, changes, out)
+    return _prepare_directory(latest, changes, out)
 
 
 @command(prepare_app)
@@ -113,23 +113,23 @@ async def admit(
 
     The epoch becomes active when enough parties have signed it and the new party has joined and caught up.
     """
-    new, latest = given_card(card), await latest_directory(gateway)
+    new_card, latest = given_card(card), await latest_directory(gateway)
     if not is_shared(latest):
         remedy = "found one with others: `agentworld found`"
         raise InvalidField(
             "belongs to one home, and admits no party", field="world", value=latest.world_id, remedy=remedy
         )
-    if (new.party in parties(latest)) != replace:
-        says = "is no party yet" if replace else "is a party already"
+    if (new_card.party in parties(latest)) != replace:
+        message = "is no party yet" if replace else "is a party already"
         remedy = "leave --replace out" if replace else "ask for a card with another name; for new keys give --replace"
-        raise InvalidField(says, field="CARD", value=new.party, remedy=remedy)
-    rest = without(latest, [new.party] if replace else [])
+        raise InvalidField(message, field="CARD", value=new_card.party, remedy=remedy)
+    remaining = without(latest, [new_card.party] if replace else [])
     changes = DirectoryChanges(
-        members=[*(rest.members or ()), *new.members],
-        governance=[*(rest.governance or ()), new.governance],
-        reason=f"{'replace' if replace else 'admit'} {new.party}",
+        members=[*(remaining.members or ()), *new_card.members],
+        governance=[*(remaining.governance or ()), new_card.governance],
+        reason=f"{'replace' if replace else 'admit'} {new_card.party}",
     )
-    return _proposed(latest, _with_threshold(latest, changes, threshold), out)
+    return _prepare_directory(latest, _with_threshold(latest, changes, threshold), out)
 
 
 @command(prepare_app)
@@ -146,22 +146,22 @@ async def remove(
     """
     latest = await latest_directory(gateway)
     changes = dataclasses.replace(without(latest, name), reason=f"remove {', '.join(name)}"[:256])
-    return _proposed(latest, _with_threshold(latest, changes, threshold), out)
+    return _prepare_directory(latest, _with_threshold(latest, changes, threshold), out)
 
 
-def _with_threshold(latest: Directory, changes: DirectoryChanges, given: int | None) -> DirectoryChanges:
+def _with_threshold(latest: Directory, changes: DirectoryChanges, requested: int | None) -> DirectoryChanges:
     """Return ``changes`` with the governance threshold set to ``requested``, or else to a default.
 
     In a shared world, a threshold that was a majority stays a majority of the new set of keys. Any other threshold is
     kept, but capped at the number of keys.
     """
-    count, before = len(list(changes.governance or ())), latest.governance_threshold
-    is_majority = is_shared(latest) and before == majority(len(latest.governance))
-    usual = majority(count) if is_majority else min(before, count)
-    return dataclasses.replace(changes, governance_threshold=given or usual)
+    key_count, old_threshold = len(list(changes.governance or ())), latest.governance_threshold
+    is_majority = is_shared(latest) and old_threshold == majority(len(latest.governance))
+    default = majority(key_count) if is_majority else min(old_threshold, key_count)
+    return dataclasses.replace(changes, governance_threshold=requested or default)
 
 
-def _proposed(latest: Directory, changes: DirectoryChanges, out: Path | None) -> Answer:
+def _prepare_directory(latest: Directory, changes: DirectoryChanges, out: Path | None) -> Answer:
     """Build and validate the next membership directory, and write it to a file to be signed."""
     proposed = next_directory(latest, changes, now_ms=unix_ms())
     if is_shared(latest):
@@ -188,32 +188,39 @@ def sign(
     If you give several copies, the signatures of all are merged into the first. A complete genesis is left unchanged,
     because another signature would change its hash.
     """
-    draft = _read(file)
-    signers = [key_files.load(key)] if key else _keys_here(draft, file[0])
-    own = None
+    draft = _read_merged(file)
+    signers = [key_files.load(key)] if key else _find_local_signers(draft, file[0])
+    trusted_directory = None
     if isinstance(draft.document, Revocation):
-        own = own_directory(draft.document.world_id, [signer.key_id for signer in signers])
-    draft = with_own_names(draft, own)
+        trusted_directory = own_directory(draft.document.world_id, [signer.key_id for signer in signers])
+    draft = with_own_names(draft, trusted_directory)
     if not draft.is_final:
-        confirm(draft, output, own)
+        confirm(draft, output, trusted_directory)
     draft = write_draft(file[0], functools.reduce(Draft.signed, signers, draft))
     return draft_answer(draft, file[0], "signed")
 
 
-def _keys_here(draft: Draft, file: Path) -> list[Ed25519Signer]:
+def _find_local_signers(draft: Draft, file: Path) -> list[Ed25519Signer]:
     """Return the keys with which a party on this machine can sign a draft of a shared world.
 
     If ``file`` is in a party's own directory of unsigned documents, only that party is considered. Raises InvalidField
     unless exactly one party can sign.
     """
-    folders = [world.folder for world in local_worlds()] if draft.is_shared else []
-    folders = [folder for folder in folders if unsigned_dir(folder) == file.absolute().parent] or folders
-    held = [[one for one in WorldFolder(folder).all_signers() if draft.may_sign(one.key_id)] for folder in folders]
-    found = [signers for signers in held if signers]
-    if len(found) != 1:
-        says = "several parties of this machine may sign it" if found else "no party of this machine may sign it"
-        raise InvalidField(f"is required: {says}", field="--key", remedy="give the file of your governance key")
-    return found[0]
+    world_dirs = [world.folder for world in local_worlds()] if draft.is_shared else []
+    world_dirs = [
+        world_dir for world_dir in world_dirs if unsigned_dir(world_dir) == file.absolute().parent
+    ] or world_dirs
+    signers_by_party = [
+        [signer for signer in WorldFolder(world_dir).all_signers() if draft.may_sign(signer.key_id)]
+        for world_dir in world_dirs
+    ]
+    candidates = [signers for signers in signers_by_party if signers]
+    if len(candidates) != 1:
+        message = (
+            "several parties of this machine may sign it" if candidates else "no party of this machine may sign it"
+        )
+        raise InvalidField(f"is required: {message}", field="--key", remedy="give the file of your governance key")
+    return candidates[0]
 
 
 @command(governance_app)
@@ -224,7 +231,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     forwarded by the nodes to all parties. Any other document, including a genesis, is stored in the directory of the
     world on this machine; if the world runs elsewhere, the command exits with code 1.
     """
-    draft = _read(file)
+    draft = _read_merged(file)
     if not draft.lacks() and not isinstance(draft.document, Genesis):
         async with GatewayClient(gateway) as client:
             if isinstance(draft.document, Directory):
@@ -232,10 +239,10 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             else:
                 await client.publish_revocation(draft.document)
         return draft_answer(draft, file[0], "submitted")
-    folder = folder_behind(gateway)
-    place = file[0] if folder is None else unsigned_dir(folder) / draft.file_name
-    if place.exists() and place not in file:
-        draft = _read([*file, place])
+    world_dir = folder_behind(gateway)
+    stored_file = file[0] if world_dir is None else unsigned_dir(world_dir) / draft.file_name
+    if stored_file.exists() and stored_file not in file:
+        draft = _read_merged([*file, stored_file])
     if isinstance(draft.document, Revocation):
         draft = with_own_names(draft, own_directory(draft.document.world_id))
     if draft.is_shared and not isinstance(draft.document, Genesis):
@@ -244,25 +251,25 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             raise InvalidField("nobody has signed it yet", field=str(file[0]), remedy=remedy)
         async with GatewayClient(gateway) as client:
             await client.offer_draft(draft.document)
-        if folder is not None:
+        if world_dir is not None:
             # Nodes forget a draft after a minute, and without a quorum no supervisor or operator fetches it from them.
             # We therefore also store it locally.
-            write_draft(place, draft)
+            write_draft(stored_file, draft)
         return draft_answer(draft, file[0], "offered")
-    draft = write_draft(place, draft)
-    if folder is None:
-        return draft_answer(draft, place, "merged", FAILED)
-    return draft_answer(draft, place, "waiting")
+    draft = write_draft(stored_file, draft)
+    if world_dir is None:
+        return draft_answer(draft, stored_file, "merged", FAILED)
+    return draft_answer(draft, stored_file, "waiting")
 
 
-def _public_key(text: str) -> bytes:
+def _parse_public_key(text: str) -> bytes:
     if re.fullmatch("[0-9a-f]{64}", text) is None:
         remedy = "give the 64 hex digits that `agentworld keys show FILE` prints"
         raise InvalidField("is not a public key", field="--add-key", value=text, remedy=remedy)
     return bytes.fromhex(text)
 
 
-def _read(files: Sequence[Path]) -> Draft:
+def _read_merged(files: Sequence[Path]) -> Draft:
     """Read copies of one document, and return it with the signatures of all copies merged.
 
     Raises InvalidField if the files are different documents, or separately completed copies of a shared genesis.

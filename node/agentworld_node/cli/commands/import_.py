@@ -35,7 +35,7 @@ async def import_(
     with progress_bar("importing") as advance:
         report = await import_archive(file, data, trusted_genesis=genesis_hash, sandbox=new_sandbox(), progress=advance)
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_verification_report(report, pinned=genesis_hash is not None)
         console.print(
             f"look at it: agentworld inspect state meta --source {shlex.quote(str(data))}\n"
@@ -43,4 +43,4 @@ async def import_(
             markup=False,
         )
 
-    return Answer(report.as_dict(), for_people)
+    return Answer(report.as_dict(), print_text)

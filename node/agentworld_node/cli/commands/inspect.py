@@ -26,12 +26,12 @@ inspect_app = command_group(
     "Look at one thing of a world: a block, a value, a receipt, a snapshot, a segment; each with what proves it.",
 )
 
-_BLOCK = (
+_BLOCK_FIELDS = (
     "block_hash", "world_id", "height", "prev_block_hash", "timestamp_ms", "tick", "term", "attempt", "proposer_id",
     "key_id", "directory_epoch", "action_root", "event_root", "receipts_root", "prev_state_root", "state_root",
     "journal_ref", "snapshot_ref",
 )  # fmt: skip
-_ACTION = ("actor_id", "action_kind", "nonce", "timestamp_ms")
+_ACTION_FIELDS = ("actor_id", "action_kind", "nonce", "timestamp_ms")
 
 Height = Annotated[int | None, typer.Option("--height", min=0, help="The state after this height; default: the head.")]
 
@@ -44,19 +44,19 @@ async def block(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show a block with its actions and certificate."""
-    async with _inspector(source or gateway, genesis_hash) as inspector:
-        found = await inspector.block(block_id)
+    async with _open_inspector(source or gateway, genesis_hash) as inspector:
+        document = await inspector.block(block_id)
 
-    def for_people() -> None:
-        print_pairs(f"Block {found['height']}", [(name.replace("_", " "), found[name]) for name in _BLOCK])
+    def print_text() -> None:
+        print_pairs(f"Block {document['height']}", [(name.replace("_", " "), document[name]) for name in _BLOCK_FIELDS])
         segment = ("content_hash", "from_event_id", "to_event_id", "size_bytes")
-        print_rows(["Segment", "First event", "Last event", "Bytes"], _rows(found["segments"], *segment))
+        print_rows(["Segment", "First event", "Last event", "Bytes"], _select_columns(document["segments"], *segment))
         action = ("action_id", "actor_id", "action_kind", "nonce")
-        print_rows(["Action", "Actor", "Kind", "Nonce"], _rows(found["actions"], *action))
-        votes = found["certificate"]["votes"]
-        print_rows(["Voted for it", "Key id"], _rows(votes, "validator_id", "key_id"))
+        print_rows(["Action", "Actor", "Kind", "Nonce"], _select_columns(document["actions"], *action))
+        votes = document["certificate"]["votes"]
+        print_rows(["Voted for it", "Key id"], _select_columns(votes, "validator_id", "key_id"))
 
-    return _proved(found, for_people)
+    return _answer_with_proof(document, print_text)
 
 
 @command(inspect_app)
@@ -68,7 +68,7 @@ async def state(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show the value of a state key."""
-    return await _value(source or gateway, genesis_hash, key, height)
+    return await _state_value_answer(source or gateway, genesis_hash, key, height)
 
 
 @command(inspect_app)
@@ -90,33 +90,37 @@ async def rows(
     """
     if module:
         check_id(module, field="module")
-    async with _inspector(source or gateway, genesis_hash) as inspector:
+    async with _open_inspector(source or gateway, genesis_hash) as inspector:
         sizes = await inspector.entries(f"rows/{module}/{table}" if module else "rows/", height=height)
         counts = {tuple(key.split("/", 2)[1:]): value["count"] for key, value in sizes["entries"].items()}
         if not table:
-            tables = [{"module": one, "table": name, "rows": count} for (one, name), count in counts.items()]
-            return _proved(
+            tables = [
+                {"module": module_id, "table": name, "rows": count} for (module_id, name), count in counts.items()
+            ]
+            return _answer_with_proof(
                 {"height": sizes["height"], "tables": tables, "proof": sizes["proof"]},
                 lambda: print_rows(
-                    ["Module", "Table", "Rows"], _rows(tables, "module", "table", "rows"), empty="no rows"
+                    ["Module", "Table", "Rows"], _select_columns(tables, "module", "table", "rows"), empty="no rows"
                 ),
             )
-        start = f"row/{module}/{table}/"
-        found = await inspector.entries(start + begins, after=after and start + after, most=limit + 1, height=height)
-    listed = {key.removeprefix(start): value for key, value in [*found["entries"].items()][:limit]}
-    going_on = [*listed][-1] if len(found["entries"]) > limit else None
+        prefix = f"row/{module}/{table}/"
+        page = await inspector.entries(prefix + begins, after=after and prefix + after, most=limit + 1, height=height)
+    listed = {key.removeprefix(prefix): value for key, value in [*page["entries"].items()][:limit]}
+    last_key = [*listed][-1] if len(page["entries"]) > limit else None
     count = counts.get((module, table), 0)
 
-    def for_people() -> None:
+    def print_text() -> None:
         shown = [(key, value_text(value)) for key, value in listed.items()]
         print_rows([f"{module}/{table}", f"{len(listed)} of {count} rows"], shown)
-        if going_on is not None:
-            words = ("--begins", begins) if begins else ()
-            next_page = format_command("inspect", "rows", module, table, *words, "--after", going_on, gateway=gateway)
+        if last_key is not None:
+            prefix_option = ("--begins", begins) if begins else ()
+            next_page = format_command(
+                "inspect", "rows", module, table, *prefix_option, "--after", last_key, gateway=gateway
+            )
             print_line(f"next: {next_page}")
 
-    answer = {"height": found["height"], "count": count, "rows": listed, "next": going_on, "proof": found["proof"]}
-    return _proved(answer, for_people)
+    answer = {"height": page["height"], "count": count, "rows": listed, "next": last_key, "proof": page["proof"]}
+    return _answer_with_proof(answer, print_text)
 
 
 @command(inspect_app, "object")
@@ -129,8 +133,8 @@ async def object_(
 ) -> Answer:
     """Show an object: its owner, version and data."""
     key = f"object/{check_id(object_id, field='id')}"
-    with _named(f"object {object_id}"):
-        return await _value(source or gateway, genesis_hash, key, height)
+    with _label_not_found(f"object {object_id}"):
+        return await _state_value_answer(source or gateway, genesis_hash, key, height)
 
 
 @command(inspect_app)
@@ -143,8 +147,8 @@ async def agent(
 ) -> Answer:
     """Show an agent: its key, position and mailbox counters."""
     key = f"agent/{check_id(agent_id, field='id')}"
-    with _named(f"agent {agent_id}"):
-        return await _value(source or gateway, genesis_hash, key, height)
+    with _label_not_found(f"agent {agent_id}"):
+        return await _state_value_answer(source or gateway, genesis_hash, key, height)
 
 
 @command(inspect_app)
@@ -155,12 +159,12 @@ async def receipt(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show the receipt of an action, which records its result."""
-    async with _inspector(source or gateway, genesis_hash) as inspector:
-        found = await inspector.receipt(action_id)
-    facts = {name: value for name, value in found.items() if name not in ("action", "proof")}
-    action = {name: value for name, value in (found.get("action") or {}).items() if name in _ACTION}
-    pairs = [(name.replace("_", " "), value) for name, value in (*facts.items(), *action.items())]
-    return _proved(found, lambda: print_pairs("Receipt", pairs))
+    async with _open_inspector(source or gateway, genesis_hash) as inspector:
+        document = await inspector.receipt(action_id)
+    summary = {name: value for name, value in document.items() if name not in ("action", "proof")}
+    action = {name: value for name, value in (document.get("action") or {}).items() if name in _ACTION_FIELDS}
+    pairs = [(name.replace("_", " "), value) for name, value in (*summary.items(), *action.items())]
+    return _answer_with_proof(document, lambda: print_pairs("Receipt", pairs))
 
 
 @command(inspect_app)
@@ -171,19 +175,19 @@ async def snapshot(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show a snapshot and its chunks."""
-    async with _inspector(source or gateway, genesis_hash) as inspector:
-        found = await inspector.snapshot(snapshot_id)
+    async with _open_inspector(source or gateway, genesis_hash) as inspector:
+        document = await inspector.snapshot(snapshot_id)
 
-    def for_people() -> None:
+    def print_text() -> None:
         names = ("snapshot_ref", "world_id", "epoch", "state_root", "size_bytes")
-        print_pairs(f"Snapshot {found['epoch']}", [(name.replace("_", " "), found[name]) for name in names])
+        print_pairs(f"Snapshot {document['epoch']}", [(name.replace("_", " "), document[name]) for name in names])
         chunks = [
             (item["content_hash"], bytes.fromhex(item["first_key"]).decode(errors="replace"), item["size_bytes"])
-            for item in found["chunks"]
+            for item in document["chunks"]
         ]
         print_rows(["Chunk", "First key", "Bytes"], chunks)
 
-    return _proved(found, for_people)
+    return _answer_with_proof(document, print_text)
 
 
 @command(inspect_app)
@@ -194,66 +198,66 @@ async def segment(
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show the events of a journal segment."""
-    async with _inspector(source or gateway, genesis_hash) as inspector:
-        found = await inspector.segment(segment_id)
+    async with _open_inspector(source or gateway, genesis_hash) as inspector:
+        document = await inspector.segment(segment_id)
 
-    def for_people() -> None:
-        print_pairs("Segment", [(name, found[name]) for name in ("segment", "height", "size_bytes")])
+    def print_text() -> None:
+        print_pairs("Segment", [(name, document[name]) for name in ("segment", "height", "size_bytes")])
         rows = [
             (item["event_id"], item["kind"], item["caused_by"] or None, value_text(item["payload"]))
-            for item in found["events"]
+            for item in document["events"]
         ]
         print_rows(["Event", "Kind", "Caused by", "Payload"], rows)
 
-    return _proved(found, for_people)
+    return _answer_with_proof(document, print_text)
 
 
 @asynccontextmanager
-async def _inspector(place: str, genesis_hash: str | None) -> AsyncIterator[Inspector]:
-    async with open_source(place) as source:
+async def _open_inspector(location: str, genesis_hash: str | None) -> AsyncIterator[Inspector]:
+    async with open_source(location) as source:
         yield await Inspector.open(source, trusted_genesis=genesis_hash)
 
 
-def _rows(items: list[dict[str, Any]], *names: str) -> list[list[object]]:
+def _select_columns(items: list[dict[str, Any]], *names: str) -> list[list[object]]:
     """Return one table row for each of ``items``, with the values of the fields ``names``."""
     return [[item[name] for name in names] for item in items]
 
 
-async def _value(place: str, genesis_hash: str | None, key: str, height: int | None) -> Answer:
+async def _state_value_answer(location: str, genesis_hash: str | None, key: str, height: int | None) -> Answer:
     """Fetch and verify the value of a state key, and return it as the command's result."""
-    async with _inspector(place, genesis_hash) as inspector:
-        found = await inspector.state(key, height=height)
-    value = render(decode_value(bytes.fromhex(found["value_cbor"])))
+    async with _open_inspector(location, genesis_hash) as inspector:
+        document = await inspector.state(key, height=height)
+    value = render(decode_value(bytes.fromhex(document["value_cbor"])))
     pairs = list(value.items()) if isinstance(value, dict) else [("value", value)]
-    pairs += [("height", found["height"]), ("state root", found["state_root"])]
-    shown = [(str(name), _whole_text(item)) for name, item in pairs]
-    return _proved(found, lambda: print_pairs(escape(found["key"]), shown))
+    pairs += [("height", document["height"]), ("state root", document["state_root"])]
+    shown = [(str(name), _format_value(item)) for name, item in pairs]
+    return _answer_with_proof(document, lambda: print_pairs(escape(document["key"]), shown))
 
 
 @contextmanager
-def _named(what: str) -> Iterator[None]:
+def _label_not_found(label: str) -> Iterator[None]:
     """Add ``label``, such as "agent ada", to the message of a NotFound error for a state key."""
     try:
         yield
     except NotFound as error:
         if error.field == "key":
-            error.message = f"there is no {what}: {error.message}"
+            error.message = f"there is no {label}: {error.message}"
         raise
 
 
-def _whole_text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """Format a value without truncation, as JSON or, for a byte string, as plain hex digits."""
     return str(value[HEX]) if isinstance(value, dict) and value.keys() == {HEX} else value_text(value, limit=None)
 
 
-def _proved(found: dict[str, Any], show: Callable[[], None]) -> Answer:
+def _answer_with_proof(document: dict[str, Any], show: Callable[[], None]) -> Answer:
     """Return a result that calls ``show`` and then lists the checks that prove ``document``."""
 
-    def for_people() -> None:
+    def print_text() -> None:
         show()
-        for sentence in found["proof"]:
+        for sentence in document["proof"]:
             console.print(f"[green]checked[/] {escape(sentence)}")
-        if not found["proof"]:
+        if not document["proof"]:
             console.print("[yellow]not proved[/] this is only what the node says")
 
-    return Answer(found, for_people)
+    return Answer(document, print_text)

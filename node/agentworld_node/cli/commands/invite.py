@@ -30,10 +30,10 @@ async def invite(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     invitation = build_invitation(directory, status["genesis_hash"])
     spec = {"worldId": invitation.world_id, "join": {"genesisHash": invitation.genesis_hash, "peers": invitation.peers}}
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_line(
             f"agentworld join {invitation.text()}\n\nOn Kubernetes, in a World that has the name of the party:\n"
         )
         print_line(yaml.safe_dump({"spec": spec}, sort_keys=False).rstrip())
 
-    return Answer({"invitation": invitation.text(), **dataclasses.asdict(invitation)}, for_people)
+    return Answer({"invitation": invitation.text(), **dataclasses.asdict(invitation)}, print_text)

@@ -62,29 +62,29 @@ def join(
     If you are a founder, you sign the genesis. Otherwise your node follows the world and the command writes your card;
     your validator starts voting once the other parties have admitted that card.
     """
-    invited = read_invitation(" ".join(invitation), field="INVITATION")
+    parsed_invitation = read_invitation(" ".join(invitation), field="INVITATION")
     if replace_genesis:
         with open_party(name, data, address or []) as party:
-            _replace_genesis(party, invited)
+            _replace_genesis(party, parsed_invitation)
         return up(data=party.home.folder, port=port, detach=detach, output=output)
     if not (name or data):
-        data = find_party_dir(new=True, invited_to=invited.genesis_hash)
+        data = find_party_dir(new=True, invited_to=parsed_invitation.genesis_hash)
     with open_party(name, data, address or [], new=True) as party:
 
         async def agree() -> tuple[Genesis, bool]:
-            async with meeting(party.home, party.topology, invited.peers) as met:
-                draft = await met.ask(invited)
-                votes = await met.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
+            async with meeting(party.home, party.topology, parsed_invitation.peers) as exchange:
+                draft = await exchange.ask(parsed_invitation)
+                votes = await exchange.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
                 print_genesis(draft, votes)
-                for skew in await met.compare_clocks(cast("Genesis", draft.document).directory):
+                for skew in await exchange.compare_clocks(cast("Genesis", draft.document).directory):
                     print_note(f"warning: {skew}; {clock_skew.REMEDY}")
                 is_founder = check_founder(party, draft)
                 if is_founder and draft.lacks() and sys.stdin.isatty() and not typer.confirm("Sign it?", err=True):
                     raise typer.Exit(FAILED)
-                return await met.agree(invited, draft, waits=create_wait_reporter()), is_founder
+                return await exchange.agree(parsed_invitation, draft, waits=create_wait_reporter()), is_founder
 
         genesis, is_founder = asyncio.run(agree())
-        party.begin(genesis, invited.peers)
+        party.begin(genesis, parsed_invitation.peers)
         if not is_founder:
             file = write_card(party.card())
             print_note(
@@ -99,18 +99,20 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
 
     The replaced files are moved to a backup directory.
     """
-    home, old = party.home, party.home.genesis()
+    world_files, old = party.home, party.home.genesis()
     if old is None:
-        raise InvalidField("has no genesis to replace", field=str(home.folder), remedy="leave --replace-genesis out")
+        raise InvalidField(
+            "has no genesis to replace", field=str(world_files.folder), remedy="leave --replace-genesis out"
+        )
     if invitation.genesis_hash == genesis_hash(bare(old)):
         remedy = "ask a party that has the agreed genesis for the output of `agentworld invite`"
         raise InvalidField("is that of the founding, which fits every copy", field="INVITATION", remedy=remedy)
 
     async def fetch() -> Genesis:
-        async with meeting(home, party.topology, invitation.peers) as met:
-            return cast("Genesis", (await met.ask(invitation)).document)
+        async with meeting(world_files, party.topology, invitation.peers) as exchange:
+            return cast("Genesis", (await exchange.ask(invitation)).document)
 
-    lock = Lock(home.folder)
+    lock = Lock(world_files.folder)
     lock.acquire()
     try:
         new = old if invitation.genesis_hash == genesis_hash(old) else asyncio.run(fetch())
@@ -119,10 +121,10 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
             raise InvalidField("is for another world, not for a copy of this one", field="INVITATION", remedy=remedy)
         if new != old:
             check_shared(new, world_id=old.world_id, pinned=invitation.genesis_hash)
-            backup_dir = home.folder / f"replaced-genesis-{unix_ms()}"
-            set_aside_genesis_data(sorted(home.folder.glob("nodes/*/data")), backup_dir)
-            write_file(backup_dir / home.genesis_file.name, encode(old))
-            write_file(home.genesis_file, encode(new))
+            backup_dir = world_files.folder / f"replaced-genesis-{unix_ms()}"
+            set_aside_genesis_data(sorted(world_files.folder.glob("nodes/*/data")), backup_dir)
+            write_file(backup_dir / world_files.genesis_file.name, encode(old))
+            write_file(world_files.genesis_file, encode(new))
             print_note(f"The genesis is now {invitation.genesis_hash}. The replaced files are in {backup_dir}.")
         # If the command is interrupted before this step, `up` refuses to start, and repeating the command completes it.
         party.pin(new, invitation.peers)

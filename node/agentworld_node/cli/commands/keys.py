@@ -25,13 +25,13 @@ def generate(
     """Generate a new Ed25519 key."""
     signer = key_files.generate()
     key_files.save(signer, file, overwrite=force)
-    return _public_half(signer, file)
+    return _public_key_answer(signer, file)
 
 
 @command(keys_app)
 def show(file: Annotated[Path, typer.Argument(help="A private key file.")]) -> Answer:
     """Show the key ID and the public key of a private key file."""
-    return _public_half(key_files.load(file), file)
+    return _public_key_answer(key_files.load(file), file)
 
 
 @command(keys_app, "list")
@@ -52,13 +52,13 @@ async def list_keys(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     )
 
 
-def _public_half(signer: Ed25519Signer, file: Path) -> Answer:
-    facts = {
+def _public_key_answer(signer: Ed25519Signer, file: Path) -> Answer:
+    summary = {
         "file": str(file),
         "key_id": signer.key_id,
         "public_key": signer.public_key.hex(),
         "peer_id": peer_id_of(signer.public_key),
     }
     # The peer ID matters only for nodes, so it appears only in JSON output.
-    shown = [(name.replace("_", " "), facts[name]) for name in facts if name != "peer_id"]
-    return Answer(facts, lambda: print_pairs("Key", shown))
+    shown = [(name.replace("_", " "), summary[name]) for name in summary if name != "peer_id"]
+    return Answer(summary, lambda: print_pairs("Key", shown))

@@ -23,7 +23,7 @@ from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.output import errors, print_rows
 
-PATIENCE = 20
+GATEWAY_TIMEOUT_SECONDS = 20
 """How long to retry an unreachable gateway before the model receives an error."""
 
 
@@ -62,7 +62,7 @@ async def mcp(
     need_extra("mcp", "mcp")
     from agentworld_client.mcp.server import listen, serving, url_of
 
-    names = [name.strip() for some in agents for name in some.split(",")]
+    names = [name.strip() for value in agents for name in value.split(",")]
     if port is None and len(names) > 1 and not renew:
         raise InvalidField("can be only one on standard input and output", field="--agent", remedy="add --http 0")
     if model and record is None:
@@ -70,43 +70,45 @@ async def mcp(
     raise_open_file_limit()
     rate = RateLimit(per_second=limit, burst=4 * limit)
     async with AsyncExitStack() as stack:
-        listening = None if port is None else stack.enter_context(listen(port, field="--http"))
-        found = await stack.enter_async_context(connect(gateway, key=key, agents=names, patience=PATIENCE))
+        listener = None if port is None else stack.enter_context(listen(port, field="--http"))
+        connected_agents = await stack.enter_async_context(
+            connect(gateway, key=key, agents=names, patience=GATEWAY_TIMEOUT_SECONDS)
+        )
         if renew:
-            for agent in found:
+            for agent in connected_agents:
                 renew_token(agent)
-            if listening is None:
-                await _print_renewed_tokens(found, output)
+            if listener is None:
+                await _print_renewed_tokens(connected_agents, output)
                 return
         # With --key we skip this, because the key file may already have a token from an earlier world.
-        elif listening is not None and key is None:
-            await asyncio.gather(*map(create_secret_if_new, found))
+        elif listener is not None and key is None:
+            await asyncio.gather(*map(create_secret_if_new, connected_agents))
         # A stdio client waits for the response to `initialize`, which must not depend on a block being committed.
         server = await stack.enter_async_context(
             serving(
-                found,
+                connected_agents,
                 record=record,
                 model=model,
                 limit=rate,
                 refusals_as_results=refusals_as_results,
-                wait_to_join=listening is not None,
+                wait_to_join=listener is not None,
             )
         )
-        work = asyncio.create_task(server.on_stdio() if listening is None else server.on_http(listening))
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, work.cancel)
-        if listening is not None:
-            _print_tokens(url_of(listening), server.tokens, output)
+        server_task = asyncio.create_task(server.on_stdio() if listener is None else server.on_http(listener))
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(signal_number, server_task.cancel)
+        if listener is not None:
+            _print_tokens(url_of(listener), server.tokens, output)
         elif sys.stdin.isatty():
             errors.print("[dim]this waits for an MCP client to write to it; for an address, add --http 0[/]")
-        await _until_first_ends(work, server.following)
+        await _until_first_ends(server_task, server.following)
 
 
-async def _until_first_ends(work: asyncio.Task[None], following: asyncio.Task[None]) -> None:
+async def _until_first_ends(server_task: asyncio.Task[None], follower_task: asyncio.Task[None]) -> None:
     """Wait until either task ends, then stop ``server_task``. If the task that ended has failed, raise its error."""
-    done, _ = await asyncio.wait([work, following], return_when=asyncio.FIRST_COMPLETED)
-    work.cancel()
-    await asyncio.wait([work])
+    done, _ = await asyncio.wait([server_task, follower_task], return_when=asyncio.FIRST_COMPLETED)
+    server_task.cancel()
+    await asyncio.wait([server_task])
     for task in done:
         if not task.cancelled():
             task.result()

@@ -56,7 +56,7 @@ module_app = command_group(
     "module", "The modules of a world: try one without a world, bring it in, and look at those in force."
 )
 
-ModuleFile = Annotated[Path, typer.Argument(help="Rules in Python, or a WebAssembly module.", metavar="FILE")]
+ModuleArgument = Annotated[Path, typer.Argument(help="Rules in Python, or a WebAssembly module.", metavar="FILE")]
 Entry = Annotated[str, typer.Option("--entry", "-e", help="The export to call: reduce, or call of a pure module.")]
 InputFile = Annotated[
     Path, typer.Option("--input", "-i", help="The input: a JSON document, or else the bytes as they are.")
@@ -88,30 +88,32 @@ def build(
     built = read_module(script) if is_compiled else build_module(script, parameters)
     manifest = built.manifest
     file = (into or script.parent) / f"{script.stem}.wasm"
-    beside = file.with_suffix(".json")
+    manifest_file = file.with_suffix(".json")
     try:
-        if beside.exists() and b"interface_version" not in beside.read_bytes():
+        if manifest_file.exists() and b"interface_version" not in manifest_file.read_bytes():
             raise InvalidField(
-                "is there already, and no manifest", field="--into", value=beside, remedy="name a folder"
+                "is there already, and no manifest", field="--into", value=manifest_file, remedy="name a folder"
             )
         file.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(file, built.code)
-        write_atomically(beside, json.dumps(manifest, indent=2).encode() + b"\n")
+        write_atomically(manifest_file, json.dumps(manifest, indent=2).encode() + b"\n")
     except OSError as error:
         raise InvalidField(f"cannot be written: {error.strerror}", field="--into", value=file) from error
-    listens = {name: kinds for item in manifest["subscriptions"] for name, kinds in item.items() if name != "stage"}
-    found = {"module": str(file), "manifest": str(beside), "bytes": len(built.code), **listens}
+    subscriptions = {
+        name: kinds for item in manifest["subscriptions"] for name, kinds in item.items() if name != "stage"
+    }
+    summary = {"module": str(file), "manifest": str(manifest_file), "bytes": len(built.code), **subscriptions}
 
-    def for_people() -> None:
-        shown = {name: ", ".join(value) if isinstance(value, list) else value for name, value in found.items()}
+    def print_text() -> None:
+        shown = {name: ", ".join(value) if isinstance(value, list) else value for name, value in summary.items()}
         print_pairs(str(manifest["module_id"]), [(name.replace("_", " "), value) for name, value in shown.items()])
         print_line(f"next: {format_command('module', 'publish', file)}")
 
-    return Answer(found, for_people)
+    return Answer(summary, print_text)
 
 
 @command(module_app)
-def check(file: ModuleFile, entry: Entry = "reduce") -> Answer:
+def check(file: ModuleArgument, entry: Entry = "reduce") -> Answer:
     """Check whether a world would accept this file as a module, and print the hash for its manifest."""
     from agentworld_sandbox import WasmSandbox
 
@@ -123,13 +125,13 @@ def check(file: ModuleFile, entry: Entry = "reduce") -> Answer:
         sandbox.check(code, (batch_entry,))
     except InvalidModule:
         batch_entry = ""
-    found = {"wasm_hash": content_id(code), "bytes": len(code), "entry": entry, "batch_entry": batch_entry}
-    return Answer(found, lambda: print_pairs(str(file), {**found, "batch_entry": batch_entry or "none"}.items()))
+    summary = {"wasm_hash": content_id(code), "bytes": len(code), "entry": entry, "batch_entry": batch_entry}
+    return Answer(summary, lambda: print_pairs(str(file), {**summary, "batch_entry": batch_entry or "none"}.items()))
 
 
 @command(module_app, "run")
 def run_module(
-    file: ModuleFile,
+    file: ModuleArgument,
     input_file: InputFile,
     entry: Entry = "reduce",
     state: Annotated[
@@ -146,24 +148,24 @@ def run_module(
     file maps state keys to values, for example {"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold":
     5}}.
     """
-    given, around = _input(input_file, state, entry), ModuleWorld(world)
-    result = _caller(read_code(file), fuel, around.reader())(entry, given)
-    output = _decoded(result.output)
+    call_input, fixture = _read_input(input_file, state, entry), ModuleWorld(world)
+    result = _create_caller(read_code(file), fuel, fixture.reader())(entry, call_input)
+    output = _decode_output(result.output)
     if state is not None:
-        _keep_state(state, result.output)
-    around.keep(given, output)
-    shown = render(output)
+        _save_state(state, result.output)
+    fixture.keep(call_input, output)
+    output_json = render(output)
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_pairs("call", [("fuel used", result.fuel_used), ("output bytes", len(result.output))])
-        print_line(json.dumps(shown, indent=2, ensure_ascii=False))
+        print_line(json.dumps(output_json, indent=2, ensure_ascii=False))
 
-    return Answer({"fuel_used": result.fuel_used, "output": shown}, for_people)
+    return Answer({"fuel_used": result.fuel_used, "output": output_json}, print_text)
 
 
 @command(module_app)
 def compare(
-    file: ModuleFile,
+    file: ModuleArgument,
     input_file: InputFile,
     entry: Entry = "reduce",
     items: Annotated[int, typer.Option("--items", min=1, max=4096, help="How many of the input to give it.")] = 100,
@@ -173,12 +175,12 @@ def compare(
     The same input is repeated --items times. Each call gets 10,000,000 units of fuel, the maximum that a manifest can
     allow.
     """
-    call = _caller(read_code(file), SYSTEM_LIMITS.max_gas)
-    found = _compared(call, entry, given=_input(input_file, None), items=items)
-    return Answer(found, lambda: print_pairs("the same outputs", found.items()))
+    call = _create_caller(read_code(file), SYSTEM_LIMITS.max_gas)
+    summary = _compare_batch(call, entry, call_input=_read_input(input_file, None), items=items)
+    return Answer(summary, lambda: print_pairs("the same outputs", summary.items()))
 
 
-def _caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
+def _create_caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
     """Return a function that calls an entry point of the module in a sandbox, given its name and the input.
 
     ``world`` is the state that the module can read. The function raises ModuleRunFailed if the call fails.
@@ -188,32 +190,32 @@ def _caller(code: bytes, fuel: int, world: Readable | None = None) -> _Call:
     sandbox = WasmSandbox(max_fuel=fuel, names_functions=True)
     limits = CallLimits(fuel=fuel, memory_bytes=MAX_MEMORY_BYTES, output_bytes=MAX_OUTPUT_BYTES)
 
-    def call(entry: str, given: bytes) -> CallResult:
+    def call(entry: str, call_input: bytes) -> CallResult:
         sandbox.check(code, (entry,))
         try:
-            call = ModuleCall(artifact=content_id(code), entry=entry, input=given, limits=limits, world=world)
+            call = ModuleCall(artifact=content_id(code), entry=entry, input=call_input, limits=limits, world=world)
             return sandbox.call(call)
-        except CallFailed as failed:
-            says = failed.text or f"{failed.reason_code}: {failed.message}"
-            raise ModuleRunFailed(f"{entry}: {says}") from None
+        except CallFailed as failure:
+            message = failure.text or f"{failure.reason_code}: {failure.message}"
+            raise ModuleRunFailed(f"{entry}: {message}") from None
 
     return call
 
 
-def _compared(call: _Call, entry: str, *, given: bytes, items: int) -> dict[str, Any]:
+def _compare_batch(call: _Call, entry: str, *, call_input: bytes, items: int) -> dict[str, Any]:
     """Call the batch entry point with ``items`` copies of an input, and compare its outputs with single calls.
 
     Returns the number of outputs and the fuel used by each approach. Raises ModuleRunFailed if an output differs.
     """
-    value = decode_value(given)
+    value = decode_value(call_input)
     kind = next((name for name in ("action", "event") if isinstance(value, dict) and name in value), None)
     if kind is None or not isinstance(value, dict):
         raise InvalidField("must be a map with an action or an event to be given in a batch", field="--input")
     shared = {key: item for key, item in value.items() if key != kind}
     if isinstance(ctx := shared.get("ctx"), dict):
         shared["ctx"] = {key: item for key, item in ctx.items() if key not in ("trace_id", "origin")}
-    together = call(f"{entry}_batch", encode_value({**shared, f"{kind}s": [value[kind]] * items}))
-    answers = split_batch_output(together.output, max_count=items)
+    batch_result = call(f"{entry}_batch", encode_value({**shared, f"{kind}s": [value[kind]] * items}))
+    answers = split_batch_output(batch_result.output, max_count=items)
     if answers is None:
         raise ModuleRunFailed(f"{entry}_batch: has not answered with a list of 1 to {items} outputs")
     fuel = 0
@@ -222,13 +224,13 @@ def _compared(call: _Call, entry: str, *, given: bytes, items: int) -> dict[str,
         fuel += single.fuel_used
         if single.output != answer:
             raise ModuleRunFailed(f"{entry}_batch: answer {number} is another one than {entry} gives")
-        after = _decoded(single.output)
-        if isinstance(after, dict) and "new_state" in after and "state" in value:
-            value["state"] = after["new_state"]
-    return {"items": items, "answers": len(answers), "fuel_of_batch": together.fuel_used, "fuel_of_calls": fuel}
+        single_output = _decode_output(single.output)
+        if isinstance(single_output, dict) and "new_state" in single_output and "state" in value:
+            value["state"] = single_output["new_state"]
+    return {"items": items, "answers": len(answers), "fuel_of_batch": batch_result.fuel_used, "fuel_of_calls": fuel}
 
 
-def _input(file: Path, state: Path | None, entry: str = "") -> bytes:
+def _read_input(file: Path, state: Path | None, entry: str = "") -> bytes:
     """Return the encoded input of a call from a JSON or binary file, with the content of the ``state`` file added."""
     content = read_file(file, field="--input")
     is_json = _is_json(file, content)
@@ -260,9 +262,9 @@ def _is_json(file: Path, content: bytes) -> bool:
         return False
 
 
-def _keep_state(file: Path, output: bytes) -> None:
+def _save_state(file: Path, output: bytes) -> None:
     """Write the ``new_state`` field of a call's output to ``file``, if the output has one."""
-    value = _decoded(output)
+    value = _decode_output(output)
     if isinstance(value, dict) and isinstance(new_state := value.get("new_state"), bytes):
         try:
             write_atomically(file, new_state)
@@ -270,7 +272,7 @@ def _keep_state(file: Path, output: bytes) -> None:
             raise InvalidField(f"cannot be written: {error.strerror}", field="--state", value=file) from error
 
 
-def _decoded(output: bytes) -> Value:
+def _decode_output(output: bytes) -> Value:
     """Decode a call's output, or return the raw bytes if they are not deterministic CBOR."""
     try:
         return decode_value(output)
@@ -379,47 +381,47 @@ async def rollback(
 @command(module_app, "list")
 async def list_modules(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List the active modules with their origin and recent failed calls, as reported by the node (not verified)."""
-    found = []
+    modules = []
     async with GatewayClient(gateway) as client:
         active = await client.state_entries("active/")
-        failed = await _failed_calls(client) if active else {}
+        failed = await _fetch_failed_calls(client) if active else {}
         for entry in active:
             module_id, version = entry["key"].removeprefix("active/"), entry["value"]["version"]
             registered = await client.state(f"module/{module_id}@{version}")
             number = registered["value"]["proposal"]
             origin = "genesis" if number == AT_GENESIS else f"proposal {number}"
-            about = {"module_id": module_id, "version": version, "from": origin}
-            found.append({**about, **registered["value"]["manifest"], "failed_calls": failed.get(module_id, [])})
-    return Answer({"modules": found}, lambda: _print_modules(found))
+            identity = {"module_id": module_id, "version": version, "from": origin}
+            modules.append({**identity, **registered["value"]["manifest"], "failed_calls": failed.get(module_id, [])})
+    return Answer({"modules": modules}, lambda: _print_modules(modules))
 
 
-def _print_modules(found: list[dict[str, Any]]) -> None:
+def _print_modules(modules: list[dict[str, Any]]) -> None:
     columns = ["Module", "Version", "From", "Kind", "Role", "Code", "Name"]
     names = ("module_id", "version", "from", "kind", "role", "wasm_hash", "name")
-    rows = [[item.get(name, "domain" if name == "role" else None) for name in names] for item in found]
+    rows = [[item.get(name, "domain" if name == "role" else None) for name in names] for item in modules]
     print_rows(columns, rows, empty="no module is active; agentworld module publish brings one in")
-    for item in found:
+    for item in modules:
         if calls := item["failed_calls"]:
-            says = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, the last one at height"
-            why = ": ".join(filter(None, [calls[-1]["code"], calls[-1]["detail"]]))
-            console.print(f"{item['module_id']}: {says} {calls[-1]['height']}: {why}", markup=False)
+            message = f"{len(calls)} of its calls failed in the last {RECENT_BLOCKS} blocks, the last one at height"
+            reason = ": ".join(filter(None, [calls[-1]["code"], calls[-1]["detail"]]))
+            console.print(f"{item['module_id']}: {message} {calls[-1]['height']}: {reason}", markup=False)
 
 
-async def _failed_calls(client: GatewayClient) -> dict[str, list[dict[str, Any]]]:
+async def _fetch_failed_calls(client: GatewayClient) -> dict[str, list[dict[str, Any]]]:
     """Return the failed calls in the latest blocks by module ID, oldest first, each with height, code and detail."""
-    found: dict[str, list[dict[str, Any]]] = {}
-    newest = (await client.status())["head"]["height"]
-    if newest == 0:
-        return found
+    calls_by_module: dict[str, list[dict[str, Any]]] = {}
+    head_height = (await client.status())["head"]["height"]
+    if head_height == 0:
+        return calls_by_module
     # The node may not have all of these blocks. The module list is still useful without the failures.
     with suppress(GatewayError, GatewayUnreachable):
-        async for block in client.events(max(1, newest - RECENT_BLOCKS + 1), to=newest):
+        async for block in client.events(max(1, head_height - RECENT_BLOCKS + 1), to=head_height):
             for event in block["events"]:
                 if event["kind"] == MODULE_CALL_FAILED:
-                    about = event["payload"]
-                    call = {"height": block["height"], "code": about["code"], "detail": about["detail"]}
-                    found.setdefault(about["module_id"], []).append(call)
-    return found
+                    payload = event["payload"]
+                    call = {"height": block["height"], "code": payload["code"], "detail": payload["detail"]}
+                    calls_by_module.setdefault(payload["module_id"], []).append(call)
+    return calls_by_module
 
 
 @command(module_app)

@@ -18,8 +18,8 @@ from agentworld_node.cli.local_worlds import node_url
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node, parse_hash
 from agentworld_node.cli.output import console, print_rows
 
-ANSWER_SECONDS = 5.0
-DROPPED_PERCENT = 1
+REQUEST_TIMEOUT_SECONDS = 5.0
+MAX_DROPPED_PERCENT = 1
 """Gossip compensates for a lower percentage of dropped messages without a delay, so ``doctor`` ignores it."""
 
 network_app = command_group("network", "See who is connected, who has what, and what is wrong.")
@@ -34,28 +34,28 @@ async def peers(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answer
     Strikes counts the invalid messages and responses of the last few minutes. A ban applies either to one kind of
     message or to all connections. An unknown peer is disconnected after three strikes within about ten minutes.
     """
-    async with await _client(node, gateway) as client:
-        found = await client.peers()
-    return Answer(found, lambda: _print_peers(found))
+    async with await _create_client(node, gateway) as client:
+        report = await client.peers()
+    return Answer(report, lambda: _print_peers(report))
 
 
-def _print_peers(found: Mapping[str, Any]) -> None:
+def _print_peers(report: Mapping[str, Any]) -> None:
     rows = [
         [
-            _name(peer),
+            _peer_name(peer),
             ", ".join(peer["roles"]) or None,
             "yes" if peer["connected"] else "no",
             None if peer["latency_ms"] is None else f"{peer['latency_ms']} ms",
             _format_clock(peer.get("clock_offset_ms")),
             peer["strikes"],
-            "; ".join([*map(_ban, peer["bans"]), *filter(None, [peer["pause"]])]) or None,
+            "; ".join([*map(_describe_ban, peer["bans"]), *filter(None, [peer["pause"]])]) or None,
         ]
-        for peer in found["peers"]
+        for peer in report["peers"]
     ]
     columns = ["Peer", "Roles", "Connected", "Latency", "Clock", "Strikes", "Trouble"]
-    print_rows(columns, rows, empty=f"{found['node_id']} has no peers")
-    dropped = ", ".join(f"{queue} {count}" for queue, count in found["dropped"].items())
-    console.print(f"messages of {found['node_id']} since its start: {found['messages']}; dropped by queue: {dropped}")
+    print_rows(columns, rows, empty=f"{report['node_id']} has no peers")
+    dropped = ", ".join(f"{queue} {count}" for queue, count in report["dropped"].items())
+    console.print(f"messages of {report['node_id']} since its start: {report['messages']}; dropped by queue: {dropped}")
 
 
 @command(network_app, "providers")
@@ -70,20 +70,20 @@ async def providers(
     it. Exits with code 1 if no node has the content.
     """
     content_hash = parse_hash(content_hash, field="HASH")
-    async with await _client(node, gateway, seconds=60.0) as client:
-        found = await client.providers(content_hash)
-    exit_code = 0 if found["has_it"] or found["providers"] else FAILED
-    return Answer(found, lambda: _print_providers(found), exit_code=exit_code)
+    async with await _create_client(node, gateway, timeout_seconds=60.0) as client:
+        report = await client.providers(content_hash)
+    exit_code = 0 if report["has_it"] or report["providers"] else FAILED
+    return Answer(report, lambda: _print_providers(report), exit_code=exit_code)
 
 
-def _print_providers(found: Mapping[str, Any]) -> None:
-    rows = [[found["node_id"], "has it"]] if found["has_it"] else []
-    rows += [[_name(peer), "has it" if peer["proved"] else "says so"] for peer in found["providers"]]
+def _print_providers(report: Mapping[str, Any]) -> None:
+    rows = [[report["node_id"], "has it"]] if report["has_it"] else []
+    rows += [[_peer_name(peer), "has it" if peer["proved"] else "says so"] for peer in report["providers"]]
     print_rows(
-        ["Node", "Answer"], rows, empty=f"no node has it: {found['node_id']} and {found['asked']} peers were asked"
+        ["Node", "Answer"], rows, empty=f"no node has it: {report['node_id']} and {report['asked']} peers were asked"
     )
-    if found["silent"]:
-        console.print(f"no answer from {', '.join(map(_name, found['silent']))}")
+    if report["silent"]:
+        console.print(f"no answer from {', '.join(map(_peer_name, report['silent']))}")
 
 
 @command(network_app, "doctor")
@@ -92,19 +92,19 @@ async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answe
 
     Exits with code 1 if there is a problem.
     """
-    async with await _client(node, gateway) as client:
-        status, found = NodeStatus.from_json(await client.status()), await client.peers()
-    wrong = list(findings(status, found))
+    async with await _create_client(node, gateway) as client:
+        status, peer_report = NodeStatus.from_json(await client.status()), await client.peers()
+    problems = list(findings(status, peer_report))
 
     def show() -> None:
-        for finding in wrong:
+        for finding in problems:
             console.print(f"{finding.cause}; {finding.remedy}", markup=False)
-        if not wrong:
-            connected = sum(peer["connected"] for peer in found["peers"])
+        if not problems:
+            connected = sum(peer["connected"] for peer in peer_report["peers"])
             console.print(f"{status.node_id} is well connected, with {connected} peers")
 
-    document = {"node_id": status.node_id, "findings": [dataclasses.asdict(finding) for finding in wrong]}
-    return Answer(document, show, exit_code=FAILED if wrong else 0)
+    document = {"node_id": status.node_id, "findings": [dataclasses.asdict(finding) for finding in problems]}
+    return Answer(document, show, exit_code=FAILED if problems else 0)
 
 
 @dataclass(frozen=True)
@@ -115,15 +115,15 @@ class Finding:
     remedy: str
 
 
-def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
+def findings(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield the network problems that a node's status and peer report reveal, most severe first."""
-    peers = found["peers"]
+    peers = peer_report["peers"]
     connected = [peer for peer in peers if peer["connected"]]
-    missing = [_name(peer) for peer in peers if peer["listed"] and not peer["connected"]]
-    unresolved = found.get("unresolved", ())  # Older nodes do not report this field.
+    missing = [_peer_name(peer) for peer in peers if peer["listed"] and not peer["connected"]]
+    unresolved = peer_report.get("unresolved", ())  # Older nodes do not report this field.
     if unresolved:
-        says = f"no name server says anything about {', '.join(unresolved)}"
-        yield Finding(says, "see that DNS works on the machine of this node; on Kubernetes, that its DNS pods run")
+        message = f"no name server says anything about {', '.join(unresolved)}"
+        yield Finding(message, "see that DNS works on the machine of this node; on Kubernetes, that its DNS pods run")
     if connected:
         for name in missing:
             yield Finding(f"no connection with {name}", "see that it runs, and can be reached from this node")
@@ -136,13 +136,14 @@ def findings(status: NodeStatus, found: Mapping[str, Any]) -> Iterator[Finding]:
     for peer in peers:
         for ban in peer["bans"]:
             yield Finding(
-                f"{_name(peer)} is banned from {_ban(ban)}", "see that it runs the same version and world, and its log"
+                f"{_peer_name(peer)} is banned from {_describe_ban(ban)}",
+                "see that it runs the same version and world, and its log",
             )
-    for queue, count in found["dropped"].items():
-        if count * 100 > found["messages"] * DROPPED_PERCENT:
-            says = f"the {queue} queue has dropped {count} messages of {found['messages']}"
-            yield Finding(says, "give this node more processor time, or a faster network")
-    if connected and found["discovery"]["heard_by"] == 0:
+    for queue, count in peer_report["dropped"].items():
+        if count * 100 > peer_report["messages"] * MAX_DROPPED_PERCENT:
+            message = f"the {queue} queue has dropped {count} messages of {peer_report['messages']}"
+            yield Finding(message, "give this node more processor time, or a faster network")
+    if connected and peer_report["discovery"]["heard_by"] == 0:
         yield Finding("no peer takes part in lookups, so only listed peers are found", "update the other nodes")
 
 
@@ -154,13 +155,15 @@ def _check_clocks(status: NodeStatus) -> list[Finding]:
     return [Finding(cause, clock_skew.REMEDY) for cause in causes]
 
 
-async def _client(node: str | None, gateway: str, *, seconds: float = ANSWER_SECONDS) -> GatewayClient:
+async def _create_client(
+    node: str | None, gateway: str, *, timeout_seconds: float = REQUEST_TIMEOUT_SECONDS
+) -> GatewayClient:
     # A running node responds immediately. We do not retry, so that a user who is debugging does not wait.
     url = gateway if node is None else await node_url(node)
-    return GatewayClient(url, patience=0, request_timeout=seconds)
+    return GatewayClient(url, patience=0, request_timeout=timeout_seconds)
 
 
-def _name(peer: Mapping[str, Any]) -> str:
+def _peer_name(peer: Mapping[str, Any]) -> str:
     return str(peer["node_id"] or peer["peer_id"])
 
 
@@ -168,5 +171,5 @@ def _format_clock(offset_ms: int | None) -> str | None:
     return None if offset_ms is None else f"{offset_ms / 1000:+z.1f} s"
 
 
-def _ban(ban: Mapping[str, Any]) -> str:
+def _describe_ban(ban: Mapping[str, Any]) -> str:
     return f"{ban['subject']} for {ban['ends_in_ms'] / 1000:.0f} s: {ban['reason']}"

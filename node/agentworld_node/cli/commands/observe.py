@@ -67,8 +67,8 @@ async def observe(
     from agentworld_node import observer
 
     prepare_node_process()
-    trusted = parse_hash(genesis_hash, field="--genesis-hash")
-    origin = observer.Origin(world_id=world, genesis_hash=trusted, peers=peer, genesis_file=genesis)
+    trusted_hash = parse_hash(genesis_hash, field="--genesis-hash")
+    origin = observer.Origin(world_id=world, genesis_hash=trusted_hash, peers=peer, genesis_file=genesis)
     try:
         async with observer.observe(
             origin, folder=data_folder, http_host=host, http_port=port, replay=replay

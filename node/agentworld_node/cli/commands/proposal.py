@@ -45,14 +45,14 @@ from agentworld_node.cli.proposals import (
 )
 from agentworld_node.util.input_files import typed_text
 
-proposals = command_group(
+proposal_app = command_group(
     "proposal",
     "Proposals: created, shadowed, approved by another agent, applied; each step is signed and in the ledger.",
 )
 Number = Annotated[int, typer.Argument(min=1, metavar="N", help="The number of the proposal.")]
 
 
-@command(proposals)
+@command(proposal_app)
 async def create(
     changes: Annotated[Path, typer.Argument(metavar="CHANGES.json", help="What is to change, as JSON.")],
     *,
@@ -68,7 +68,7 @@ async def create(
         return proposed_answer({"proposal": await governor.propose(read_object(changes, "CHANGES.json"))}, key, gateway)
 
 
-@command(proposals, "state-limit")
+@command(proposal_app, "state-limit")
 async def propose_state_limit(
     size: Annotated[str, typer.Argument(metavar="SIZE", help="Bytes, or a quantity such as 256Mi or 1Gi.")],
     *,
@@ -97,7 +97,7 @@ async def propose_state_limit(
     return proposed_answer({"proposal": number}, key, gateway)
 
 
-@command(proposals)
+@command(proposal_app)
 async def shadow(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
@@ -113,17 +113,17 @@ async def shadow(
     async with GatewayClient(gateway) as client:
         for_clients = await changes_for_clients(client, changes)
         directory = await client.directory()
-    found = {"proposal": number, **report, "warnings": warnings, "for_clients": for_clients}
+    document = {"proposal": number, **report, "warnings": warnings, "for_clients": for_clients}
 
-    def for_people() -> None:
-        _print_report(found)
-        _print_for_clients(for_clients)
-        _print_next(number, record, directory, key=key, gateway=gateway)
+    def print_text() -> None:
+        _print_report(document)
+        _print_client_changes(for_clients)
+        _print_next_step(number, record, directory, key=key, gateway=gateway)
 
-    return Answer(found, for_people, exit_code=0 if found["status"] == "ok" else FAILED)
+    return Answer(document, print_text, exit_code=0 if document["status"] == "ok" else FAILED)
 
 
-@command(proposals)
+@command(proposal_app)
 async def approve(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
@@ -140,20 +140,20 @@ async def approve(
                 if (await latest_directory(gateway)).governance_threshold > 1:
                     error.remedy = "each key counts once: another one must approve it, as an agent of its own"
             raise
-        return await _state(governor, number, key, gateway)
+        return await _state_answer(governor, number, key, gateway)
 
 
-@command(proposals)
+@command(proposal_app)
 async def apply(
     number: Number, *, key: GovernanceKey = None, agent: AgentOption = None, gateway: Gateway = DEFAULT_GATEWAY
 ) -> Answer:
     """Apply an approved proposal. It takes effect from the next block."""
     async with open_governor(gateway, key, agent) as governor:
         await governor.apply(number)
-        return await _state(governor, number, key, gateway)
+        return await _state_answer(governor, number, key, gateway)
 
 
-@command(proposals)
+@command(proposal_app)
 async def reject(
     number: Number,
     *,
@@ -165,32 +165,34 @@ async def reject(
     """Permanently reject a proposal that has not been applied."""
     async with open_governor(gateway, key, agent) as governor:
         await governor.reject(number, typed_text(reason, field="--reason"))
-        return await _state(governor, number, key, gateway)
+        return await _state_answer(governor, number, key, gateway)
 
 
-@command(proposals, "list")
+@command(proposal_app, "list")
 async def list_proposals(gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """List all proposals of a world, as reported by the node (not verified)."""
     async with GatewayClient(gateway) as client:
         entries = await client.state_entries("proposal/")
         parties = key_names(await client.directory())
-    named = [(entry["key"].removeprefix("proposal/"), entry["value"]) for entry in entries]
-    found = [{"proposal": int(name), **value} for name, value in named if name.isdecimal()]
+    records = [(entry["key"].removeprefix("proposal/"), entry["value"]) for entry in entries]
+    documents = [{"proposal": int(name), **value} for name, value in records if name.isdecimal()]
     rows = [
         [
             item["proposal"],
             item["state"],
             _signer_label(item["author"], item["key_id"], parties),
-            ", ".join(_signer_label(one["approver"], one["key_id"], parties) for one in item["approvals"]),
+            ", ".join(
+                _signer_label(approval["approver"], approval["key_id"], parties) for approval in item["approvals"]
+            ),
             item["reason"],
         ]
-        for item in found
+        for item in documents
     ]
     columns = ["N", "State", "Author", "Approved by", "Reason"]
-    return Answer({"proposals": found}, lambda: print_rows(columns, rows, empty="there are no proposals"))
+    return Answer({"proposals": documents}, lambda: print_rows(columns, rows, empty="there are no proposals"))
 
 
-@command(proposals, "show")
+@command(proposal_app, "show")
 async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
     """Show a proposal with its changes, its shadow report and its approvals.
 
@@ -202,19 +204,22 @@ async def show_proposal(number: Number, gateway: Gateway = DEFAULT_GATEWAY) -> A
         for_clients = await changes_for_clients(client, changes)
         parties = key_names(await client.directory())
 
-    def for_people() -> None:
-        about = {name: record[name] for name in ("state", "author", "base", "tick", "reason")}
-        about["author"] = _signer_label(record["author"], record["key_id"], parties)
-        print_pairs(f"Proposal {number}", list(about.items()))
-        rows = [[_signer_label(one["approver"], one["key_id"], parties), one["key_id"]] for one in record["approvals"]]
+    def print_text() -> None:
+        summary = {name: record[name] for name in ("state", "author", "base", "tick", "reason")}
+        summary["author"] = _signer_label(record["author"], record["key_id"], parties)
+        print_pairs(f"Proposal {number}", list(summary.items()))
+        rows = [
+            [_signer_label(approval["approver"], approval["key_id"], parties), approval["key_id"]]
+            for approval in record["approvals"]
+        ]
         print_rows(["Approved by", "Key"], rows)
         if record["report"]:
             _print_report(record["report"])
         if changes:
             console.print_json(data=changes)
-        _print_for_clients(for_clients)
+        _print_client_changes(for_clients)
 
-    return Answer({"proposal": number, **record, "changes": changes, "for_clients": for_clients}, for_people)
+    return Answer({"proposal": number, **record, "changes": changes, "for_clients": for_clients}, print_text)
 
 
 def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
@@ -228,31 +233,35 @@ def _signer_label(agent_id: str, key_id: str, parties: dict[str, str]) -> str:
     return f"{owner}, as agent {agent_id}"
 
 
-async def _state(governor: Governor, number: int, key: Path | None, gateway: str) -> Answer:
+async def _state_answer(governor: Governor, number: int, key: Path | None, gateway: str) -> Answer:
     """Return the command's result: the current state of a proposal, and the next step."""
     record = await governor.proposal(number)
     directory = await latest_directory(gateway)
 
-    def for_people() -> None:
+    def print_text() -> None:
         console.print(f"proposal {number} is {record.state}")
-        _print_next(number, record, directory, key=key, gateway=gateway)
+        _print_next_step(number, record, directory, key=key, gateway=gateway)
 
-    return Answer({"proposal": number, "state": record.state}, for_people)
+    return Answer({"proposal": number, "state": record.state}, print_text)
 
 
-def _print_next(number: int, record: ProposalRecord, directory: Directory, *, key: Path | None, gateway: str) -> None:
+def _print_next_step(
+    number: int, record: ProposalRecord, directory: Directory, *, key: Path | None, gateway: str
+) -> None:
     """Print the next step that is needed to apply a proposal, given its current state."""
     if record.state == SHADOWED and (parties := key_names(directory)):
         keys = [key.key_id for key in usable_governance(directory)]
-        others = [party for key_id, party in parties.items() if key_id in keys and key_id not in signer_key_ids(record)]
-        lacking = max(1, directory.governance_threshold - (len(keys) - len(others)))
-        says = f"{lacking} of {', '.join(others)} must approve it: ask them to run"
-        console.print(f"{says} `agentworld proposal show {number}`, then `agentworld proposal approve {number}`")
+        pending_parties = [
+            party for key_id, party in parties.items() if key_id in keys and key_id not in signer_key_ids(record)
+        ]
+        missing_count = max(1, directory.governance_threshold - (len(keys) - len(pending_parties)))
+        message = f"{missing_count} of {', '.join(pending_parties)} must approve it: ask them to run"
+        console.print(f"{message} `agentworld proposal show {number}`, then `agentworld proposal approve {number}`")
     elif record.state == SHADOWED and record.approvals:
         console.print("more governance keys must approve it, each as an agent of its own")
     elif record.state == SHADOWED:
-        other = "second" if record.author != "second" else "third"
-        print_next_command("approve", number, "--agent", other, key=key, gateway=gateway)
+        approver = "second" if record.author != "second" else "third"
+        print_next_command("approve", number, "--agent", approver, key=key, gateway=gateway)
     elif record.state == APPROVED:
         print_next_command("apply", number, key=key, gateway=gateway)
 
@@ -266,6 +275,6 @@ def _print_report(report: dict[str, Any]) -> None:
         console.print(f"  error: {item['code']} {item['path']}: {item['message']}", markup=False)
 
 
-def _print_for_clients(lines: list[str]) -> None:
+def _print_client_changes(lines: list[str]) -> None:
     for line in lines:
         console.print(f"  for clients: {line}", markup=False)

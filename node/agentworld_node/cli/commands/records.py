@@ -34,18 +34,20 @@ async def records(
 
     Exits with code 4 if a transcript differs from the one that its agent sealed.
     """
-    found: list[dict[str, Any]] = []
+    results: list[dict[str, Any]] = []
     files = [file for path in files for file in sorted(path.glob("*.jsonl")) or [path]]
     async with open_source(source) if source else GatewayClient(gateway) as ledger:
         read_state = await state_reader(ledger)
         try:
-            found += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
+            results += [{"file": str(file), **await check(file, ledger, read_state=read_state)} for file in files]
         except OSError as error:
             remedy = "name a file AGENT.jsonl, or a folder that has some"
             raise InvalidField(f"cannot be read: {reason_of(error)}", field=error.filename, remedy=remedy) from None
         except (HashMismatch, WrongWorld) as error:
             print_error(error, output)
             raise typer.Exit(NOT_VERIFIED) from None
-    rows = [[one[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for one in found]
+    rows = [
+        [result[name] for name in ("file", "agent", "lines", "actions", "unsealed", "object")] for result in results
+    ]
     columns = ["File", "Agent", "Sealed lines", "Actions", "Unsealed lines", "Hash in object"]
-    return Answer({"records": found}, lambda: print_rows(columns, rows))
+    return Answer({"records": results}, lambda: print_rows(columns, rows))

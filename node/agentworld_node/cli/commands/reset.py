@@ -32,21 +32,21 @@ def reset(
 
     Its manifests are kept.
     """
-    found = _world_to_reset(world, data)
-    if WorldFolder(found.folder).last_directory() is not None:
-        says = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
-        remedy = f"to leave, have the others sign `agentworld governance prepare remove {found.name}`"
-        raise InvalidField(says, field="WORLD", value=found.name, remedy=remedy)
+    target = _world_to_reset(world, data)
+    if WorldFolder(target.folder).last_directory() is not None:
+        message = "is a party of a shared world, which nobody starts over alone, and whose quorum counts on these keys"
+        remedy = f"to leave, have the others sign `agentworld governance prepare remove {target.name}`"
+        raise InvalidField(message, field="WORLD", value=target.name, remedy=remedy)
     if not yes:
-        _confirm(found)
-    if is_running(found.folder):
-        asyncio.run(stop_world(found.folder))
-    left = clear_world(found.folder)
-    port = "" if found.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(found.gateway).port}"
-    says = f"deleted; start over with: agentworld up {words_for(found.folder)}{port}"
-    if left:
-        says = f"left alone, because it is not of a world: {', '.join(left)}\n{says}"
-    return Answer({"status": "reset", "data": str(found.folder), "left": left}, lambda: print_line(says))
+        _confirm(target)
+    if is_running(target.folder):
+        asyncio.run(stop_world(target.folder))
+    foreign_files = clear_world(target.folder)
+    port = "" if target.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(target.gateway).port}"
+    message = f"deleted; start over with: agentworld up {words_for(target.folder)}{port}"
+    if foreign_files:
+        message = f"left alone, because it is not of a world: {', '.join(foreign_files)}\n{message}"
+    return Answer({"status": "reset", "data": str(target.folder), "left": foreign_files}, lambda: print_line(message))
 
 
 def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
@@ -55,22 +55,22 @@ def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
     Raises InvalidField if the manifests in the current directory name a world that was not last run from there.
     """
     choice = choose(name, [], data)
-    found = local_world(choice.folder)
-    if found is None:
+    world = local_world(choice.folder)
+    if world is None:
         raise NotFound("there is no world", field="--data", value=choice.folder, remedy="see `agentworld list`")
-    if data is None and choice.project not in ("", project_of(found.folder)):
-        remedy = f"if you mean it: agentworld reset {words_for(found.folder)}"
-        raise InvalidField("has not been run from this folder", field="WORLD", value=found.name, remedy=remedy)
-    return found
+    if data is None and choice.project not in ("", project_of(world.folder)):
+        remedy = f"if you mean it: agentworld reset {words_for(world.folder)}"
+        raise InvalidField("has not been run from this folder", field="WORLD", value=world.name, remedy=remedy)
+    return world
 
 
 def _confirm(world: LocalWorld) -> None:
     """List the data that a reset deletes, and exit with an error unless the user confirms."""
-    keys = len(list(world.folder.glob("keys/*/g*.pem")))
-    nodes = len(list(world.folder.glob("nodes/*/data")))
+    key_count = len(list(world.folder.glob("keys/*/g*.pem")))
+    node_count = len(list(world.folder.glob("nodes/*/data")))
     errors.print(
         f"The world {world.name} in {world.folder}{', which runs,' if world.running else ''} is to start over.\n"
-        f"This deletes for good: its genesis, the blocks of its {nodes} nodes, and its {keys} private keys,"
+        f"This deletes for good: its genesis, the blocks of its {node_count} nodes, and its {key_count} private keys,"
         " those of its governance too.\nIts manifests stay, and so do the keys of agents, which are yours.",
         markup=False,
     )

@@ -50,17 +50,19 @@ async def restore(
 
     If the command is interrupted, run it again to resume.
     """
-    async with lost_world(bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash) as lost:
+    async with lost_world(
+        bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash
+    ) as restore_job:
         if manifests:
-            made = await lost.manifests(keys=keys, new_keys=new_keys)
-            return Answer(made, lambda: print_line(yaml.safe_dump_all(made, sort_keys=False)))
-        folder = data or default_base() / lost.plan.world.name
-        report = await lost.into(folder, keys=keys, new_keys=new_keys)
+            resources = await restore_job.manifests(keys=keys, new_keys=new_keys)
+            return Answer(resources, lambda: print_line(yaml.safe_dump_all(resources, sort_keys=False)))
+        world_dir = data or default_base() / restore_job.plan.world.name
+        report = await restore_job.into(world_dir, keys=keys, new_keys=new_keys)
     notes = []
-    if lost.plan.copy.is_past and (named := lost.plan.world.spec.storage.object_store) is not None:
-        notes.append(f"new blocks go to the prefix {named.prefix} of the bucket; write it into your manifest too")
+    if restore_job.plan.copy.is_past and (store_spec := restore_job.plan.world.spec.storage.object_store) is not None:
+        notes.append(f"new blocks go to the prefix {store_spec.prefix} of the bucket; write it into your manifest too")
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_pairs(
             "Restored",
             [
@@ -69,10 +71,10 @@ async def restore(
                 ("height", report.height),
                 ("block", report.block_hash),
                 ("state root", report.state_root),
-                ("data", shlex.quote(str(folder))),
+                ("data", shlex.quote(str(world_dir))),
                 *(("note", note) for note in notes),
             ],
         )
-        print_line(f"go on with it: agentworld up {words_for(folder)}")
+        print_line(f"go on with it: agentworld up {words_for(world_dir)}")
 
-    return Answer({**report.as_dict(), "data": str(folder), "notes": notes}, for_people)
+    return Answer({**report.as_dict(), "data": str(world_dir), "notes": notes}, print_text)

@@ -20,28 +20,32 @@ async def revocations_status(node: Node = None, gateway: Gateway = DEFAULT_GATEW
     Every gateway runs its own comparison. Among the validators, only one at a time does.
     """
     async with GatewayClient(gateway if node is None else await node_url(node)) as client:
-        said = NodeStatus.from_json(await client.status())
-    found = said.reconciliation
-    members = [{"node_id": item.node_id, "state": item.state, "since_ms": item.since_ms} for item in found.members]
+        status = NodeStatus.from_json(await client.status())
+    reconciliation = status.reconciliation
+    members = [
+        {"node_id": item.node_id, "state": item.state, "since_ms": item.since_ms} for item in reconciliation.members
+    ]
 
-    def for_people() -> None:
-        facts: list[tuple[str, object]] = [
-            ("revoked keys", ", ".join(said.revoked) or "none"),
-            ("validators", agreement(found)),
-            ("last comparison", moment(found.compared_ms)),
-            ("next comparison", moment(found.next_ms)),
+    def print_text() -> None:
+        pairs: list[tuple[str, object]] = [
+            ("revoked keys", ", ".join(status.revoked) or "none"),
+            ("validators", agreement(reconciliation)),
+            ("last comparison", moment(reconciliation.compared_ms)),
+            ("next comparison", moment(reconciliation.next_ms)),
         ]
-        print_pairs(f"Revocations as {said.node_id} knows them", facts)
+        print_pairs(f"Revocations as {status.node_id} knows them", pairs)
         if members:
-            rows = [[item.node_id, item.state.replace("_", " "), moment(item.since_ms)] for item in found.members]
+            rows = [
+                [item.node_id, item.state.replace("_", " "), moment(item.since_ms)] for item in reconciliation.members
+            ]
             print_rows(["Validator", "Revocations", "Since"], rows)
 
     document = {
-        "node_id": said.node_id,
-        "revoked": list(said.revoked),
-        "compared_ms": found.compared_ms,
-        "next_ms": found.next_ms,
-        "merged": found.merged,
+        "node_id": status.node_id,
+        "revoked": list(status.revoked),
+        "compared_ms": reconciliation.compared_ms,
+        "next_ms": reconciliation.next_ms,
+        "merged": reconciliation.merged,
         "members": members,
     }
-    return Answer(document, for_people)
+    return Answer(document, print_text)

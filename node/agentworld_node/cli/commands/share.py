@@ -18,41 +18,43 @@ from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import Wish
 
-_AT = "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
-_CERTIFICATE = "Print the certificate of the shared world as PEM, for clients that must trust it. Changes nothing."
+_AT_HELP = (
+    "IPv4 address of this machine, with :PORT or without; auto: that in its network. Default: as before, or auto."
+)
+_CERTIFICATE_HELP = "Print the certificate of the shared world as PEM, for clients that must trust it. Changes nothing."
 
 
 @command(app)
 async def share(
     world: Annotated[str | None, typer.Argument(help="The World's name; not needed when one runs here.")] = None,
     data: Data = None,
-    at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT)] = "",
+    at: Annotated[str, typer.Option("--at", envvar=AT_VARIABLE, metavar="ADDRESS", help=_AT_HELP)] = "",
     public: Annotated[str, typer.Option("--public", metavar="URL", help="Address of your proxy with TLS.")] = "",
     renew: Annotated[bool, typer.Option("--renew", help="Make new links; the old ones end at once.")] = False,
     off: Annotated[bool, typer.Option("--off", help="Let nobody in any more; the world goes on.")] = False,
-    certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE)] = False,
+    certificate: Annotated[bool, typer.Option("--certificate", help=_CERTIFICATE_HELP)] = False,
 ) -> Answer:
     """Share a world that runs on this machine: print a link for viewing, a link for playing and a QR code.
 
     Requests without a link are refused. Sharing ends when the world stops, and the links stay the same when you share
     it again.
     """
-    folder = named_folder(world, data) if world else data or only_running(then="share")
+    world_dir = named_folder(world, data) if world else data or only_running(then="share")
     if certificate:
         if public or renew or off:
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
-        return await _certificate(folder)
-    return await invite(folder, Wish(at=at, public=public, renew=renew, off=off))
+        return await _certificate_answer(world_dir)
+    return await invite(world_dir, Wish(at=at, public=public, renew=renew, off=off))
 
 
-async def _certificate(folder: Path) -> Answer:
+async def _certificate_answer(world_dir: Path) -> Answer:
     """Return the share proxy's self-signed TLS certificate as the command's result."""
     from agentworld_node.supervisor.share_certificate import public_pem
 
-    links = (await ControlClient(running_supervisor(folder)).world()).shared
+    links = (await ControlClient(running_supervisor(world_dir)).world()).shared
     if not links:
         raise NotFound("the world is not shared", remedy="run `agentworld share` first")
     if "fingerprint" not in links:
         raise NotFound("the world is shared through a proxy, which has the certificate", field="--certificate")
-    pem = public_pem(folder, urlsplit(links["play"]).hostname or "")
+    pem = public_pem(world_dir, urlsplit(links["play"]).hostname or "")
     return Answer({"certificate": pem}, lambda: sys.stdout.write(pem))

@@ -23,11 +23,11 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
     is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
     async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
         try:
-            found = await client.status()
+            node_status = await client.status()
         except GatewayUnreachable:
             # While no node responds, only the supervisor can tell why the world does not start.
             world = await world_behind(gateway)
             if world is not None and output is not Output.json:
                 print_world(world)
             raise
-    return status_answer(found, await world_behind(gateway))
+    return status_answer(node_status, await world_behind(gateway))

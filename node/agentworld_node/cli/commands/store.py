@@ -38,7 +38,7 @@ DataOption = Annotated[
     Path,
     typer.Option(*NODE_DATA, metavar="FOLDER", help="The data folder of a node: the one with its world.sqlite."),
 ]
-SHOWN_FINDINGS = 20
+MAX_SHOWN_FINDINGS = 20
 
 
 @command(store_app)
@@ -49,7 +49,9 @@ def check(data: DataOption) -> Answer:
     cannot be checked, for example because its node is running.
     """
     report = check_folder(data)
-    return Answer(report.as_dict(), lambda: _show_check(report, data), exit_code=0 if report.is_whole else NOT_VERIFIED)
+    return Answer(
+        report.as_dict(), lambda: _print_check_report(report, data), exit_code=0 if report.is_whole else NOT_VERIFIED
+    )
 
 
 @command(store_app)
@@ -86,20 +88,22 @@ async def repair(
     its replacement. If problems remain, the command lists them and exits with code 4.
     """
     async with AsyncExitStack() as stack:
-        opened = {place: await stack.enter_async_context(open_source(place)) for place in sources or ()}
+        opened_sources = {
+            location: await stack.enter_async_context(open_source(location)) for location in sources or ()
+        }
         document = None if genesis is None else read_genesis(genesis)
         report = await repair_folder(
-            data, genesis=document, sources=opened, sandbox=new_sandbox(), votes_lost=votes_lost
+            data, genesis=document, sources=opened_sources, sandbox=new_sandbox(), votes_lost=votes_lost
         )
 
-    def for_people() -> None:
-        mended = [(name if name in COUNTED else f"from {name}", count) for name, count in report.mended.items()]
-        print_pairs("Mended", mended or [("nothing", 0)])
+    def print_text() -> None:
+        repaired = [(name if name in COUNTED else f"from {name}", count) for name, count in report.mended.items()]
+        print_pairs("Mended", repaired or [("nothing", 0)])
         for note in report.notes:
             console.print(f"[yellow]note[/] {escape(note)}")
-        _show_check(report.after, data)
+        _print_check_report(report.after, data)
 
-    return Answer(report.as_dict(), for_people, exit_code=0 if report.after.is_whole else NOT_VERIFIED)
+    return Answer(report.as_dict(), print_text, exit_code=0 if report.after.is_whole else NOT_VERIFIED)
 
 
 @command(store_app)
@@ -120,15 +124,18 @@ def gc(
     """
     report = collect(data, max_bytes=max_bytes, dry_run=dry_run)
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_pairs(
             "Space",
-            [("would be removed" if dry_run else "removed", _amount(report.removed)), ("left", _amount(report.left))],
+            [
+                ("would be removed" if dry_run else "removed", _format_amount(report.removed)),
+                ("left", _format_amount(report.left)),
+            ],
         )
         if report.is_over_limit:
             console.print(f"[yellow]over the limit[/]: all that is left is needed, more than {max_bytes} bytes")
 
-    return Answer(report.as_dict(), for_people, exit_code=FAILED if report.is_over_limit else 0)
+    return Answer(report.as_dict(), print_text, exit_code=FAILED if report.is_over_limit else 0)
 
 
 @command(store_app)
@@ -168,13 +175,13 @@ def add(
     """Pin a block (with its parts and snapshot), a snapshot or a blob, so that it is kept until you remove the pin."""
     pinned = add_pin(data, target, note=note)
 
-    def for_people() -> None:
-        facts = [("what", _what(pinned)), ("hash", pinned.pin.hash), ("blobs that stay", pinned.blobs)]
-        print_pairs("Pinned", facts)
+    def print_text() -> None:
+        pairs = [("what", _describe_pin(pinned)), ("hash", pinned.pin.hash), ("blobs that stay", pinned.blobs)]
+        print_pairs("Pinned", pairs)
         if pinned.without_snapshot:
             console.print("[yellow]note[/] the snapshot of this block is no longer stored, and is not part of the pin")
 
-    return Answer(pinned.as_dict(), for_people)
+    return Answer(pinned.as_dict(), print_text)
 
 
 @command(pins_app)
@@ -187,46 +194,46 @@ def remove(
 
 
 @command(pins_app, "list")
-def list_all(data: DataOption) -> Answer:
+def list_all_pins(data: DataOption) -> Answer:
     """List all pins."""
     pinned = list_pins(data)
-    rows = [(_what(item), item.pin.hash, item.blobs, item.pin.note or None) for item in pinned]
+    rows = [(_describe_pin(item), item.pin.hash, item.blobs, item.pin.note or None) for item in pinned]
     return Answer(
         [item.as_dict() for item in pinned],
         lambda: print_rows(["What", "Hash", "Blobs", "Note"], rows, empty="nothing is pinned"),
     )
 
 
-def _what(pinned: Pinned) -> str:
+def _describe_pin(pinned: Pinned) -> str:
     return f"{pinned.pin.kind} {pinned.pin.height}" if pinned.pin.height else pinned.pin.kind
 
 
-def _show_check(report: CheckReport, data: Path) -> None:
-    facts: list[tuple[str, object]] = [
+def _print_check_report(report: CheckReport, data: Path) -> None:
+    pairs: list[tuple[str, object]] = [
         *([("first block", report.first)] if report.first > 1 else []),
         ("height", report.height),
         ("snapshots", ", ".join(map(str, report.snapshots)) or "none"),
-        ("stored", _amount(report.stored)),
-        ("not needed", _amount(report.unreferenced)),
+        ("stored", _format_amount(report.stored)),
+        ("not needed", _format_amount(report.unreferenced)),
         ("damaged", report.damaged),
         ("missing", report.missing),
     ]
-    rare = [
+    optional_pairs = [
         ("damaged, but not needed", report.damaged_unreferenced),
         ("actions that wait for the next start", report.waiting),
     ]
-    print_pairs("Data folder", facts + [(name, count) for name, count in rare if count])
+    print_pairs("Data folder", pairs + [(name, count) for name, count in optional_pairs if count])
     if report.findings:
-        found = report.findings[:SHOWN_FINDINGS]
-        rows = [(item.problem, item.kind, item.height or None, item.hash) for item in found]
+        listed = report.findings[:MAX_SHOWN_FINDINGS]
+        rows = [(item.problem, item.kind, item.height or None, item.hash) for item in listed]
         print_rows(["Problem", "What", "Height", "Blob"], rows)
     count = report.damaged + report.missing + report.damaged_unreferenced
-    if count > SHOWN_FINDINGS:
-        console.print(f"and {count - SHOWN_FINDINGS} more; --output json lists up to a thousand")
-    for problem in report.index_problems[:SHOWN_FINDINGS]:
+    if count > MAX_SHOWN_FINDINGS:
+        console.print(f"and {count - MAX_SHOWN_FINDINGS} more; --output json lists up to a thousand")
+    for problem in report.index_problems[:MAX_SHOWN_FINDINGS]:
         console.print(f"[red]rows[/] {escape(problem)}")
-    if report.index_problem_count > SHOWN_FINDINGS:
-        console.print(f"and {report.index_problem_count - SHOWN_FINDINGS} more problems of this kind")
+    if report.index_problem_count > MAX_SHOWN_FINDINGS:
+        console.print(f"and {report.index_problem_count - MAX_SHOWN_FINDINGS} more problems of this kind")
     if report.pool_problem:
         console.print(f"[yellow]waiting actions[/] {escape(report.pool_problem)}; the next start sets the file aside")
     if report.log_problem:
@@ -239,5 +246,5 @@ def _show_check(report: CheckReport, data: Path) -> None:
         console.print(f"mend it: {format_command('store', 'repair', NODE_DATA[0], data)}", markup=False)
 
 
-def _amount(amount: Amount) -> str:
+def _format_amount(amount: Amount) -> str:
     return f"{amount.blobs} blobs, {amount.bytes} bytes"

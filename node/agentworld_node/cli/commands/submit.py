@@ -92,24 +92,29 @@ async def submit(
     """
     if explain:
         if words:
-            return await _explained(words[0], gateway)
+            return await _describe_action_kind(words[0], gateway)
         return Answer({}, lambda: typer.echo(context.get_help()))
-    first = nonce or time.time_ns() // 1000
-    _check_nonce(first)
+    first_nonce = nonce or time.time_ns() // 1000
+    _check_nonce(first_nonce)
     signer = None if key is None else key_files.load(key)
     if agent is None and not (words or file):
         raise typer.BadParameter("is missing; give a kind such as agent.register, or --file", param_hint="KIND")
-    wanted = _wanted(words or [], file or [])
+    requested = _collect_actions(words or [], file or [])
     async with GatewayClient(gateway) as client:
         genesis = await client.genesis()
-        wanted = await _as_described(client, wanted, may_be_repeated=nonce is not None)
+        requested = await _convert_and_validate(client, requested, may_be_repeated=nonce is not None)
         agent = agent or _login_name()
-        is_kept = signer is None
+        uses_stored_key = signer is None
         signer = signer or kept(agent, genesis)
-        if is_kept and nonce is None and wanted[0][0] != AGENT_REGISTER and not await client.value(f"left/{agent}"):
-            await ConnectedAgent(client, _actor(signer, genesis, agent, first=first - 1)).register()
-        actor = _actor(signer, genesis, agent, first=first)
-        actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in wanted]
+        if (
+            uses_stored_key
+            and nonce is None
+            and requested[0][0] != AGENT_REGISTER
+            and not await client.value(f"left/{agent}")
+        ):
+            await ConnectedAgent(client, _create_agent(signer, genesis, agent, first_nonce=first_nonce - 1)).register()
+        actor = _create_agent(signer, genesis, agent, first_nonce=first_nonce)
+        actions = [actor.act(item_kind, item_payload) for item_kind, item_payload in requested]
         if nonce is not None:
             # The client may re-sign an action under a new nonce, but it never re-signs a copy. Copying therefore
             # preserves the requested nonce.
@@ -128,27 +133,27 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         receipts = await submit_all(client, actions, wait=wait)
     except GatewayUnreachable as error:
         # The error's remedy is kept, because it explains how to reach the gateway.
-        error.message += f"; {_how_to_repeat(actions)}"
+        error.message += f"; {_retry_advice(actions)}"
         raise
     except asyncio.CancelledError:  # Ctrl-C
         says = "the actions may be committed all the same"
-        print_error(TimedOut(says, remedy=_how_to_repeat(actions)), output)
+        print_error(TimedOut(says, remedy=_retry_advice(actions)), output)
         raise
     if output is Output.json:
         for receipt in receipts:
             print_json(receipt)
     else:
         print_rows(["Action", "Status", "Height", "Outcome"], [_receipt_row(receipt) for receipt in receipts])
-    states = [_status(receipt) for receipt in receipts]
+    states = [_receipt_status(receipt) for receipt in receipts]
     if "refused" in states or any(receipt.get("ok") is False for receipt in receipts):
         raise typer.Exit(FAILED)
     if "unknown" in states or (wait and any(state != "committed" for state in states)):
-        causes = [] if "unknown" in states else await _ask_for_clock_problems(client)
+        causes = [] if "unknown" in states else await _fetch_clock_problems(client)
         message = "; ".join(["it is not known yet whether all actions are committed", *causes])
-        raise TimedOut(message, remedy=_how_to_repeat(actions))
+        raise TimedOut(message, remedy=_retry_advice(actions))
 
 
-async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
+async def _fetch_clock_problems(client: GatewayClient) -> list[str]:
     """Return descriptions of the clock skews that the node reports, which may explain a timeout.
 
     A gateway does not refuse actions because of a single peer's clock, so the skew shows up only as a timeout.
@@ -159,7 +164,7 @@ async def _ask_for_clock_problems(client: GatewayClient) -> list[str]:
         return [f"the status of the node cannot be read: {error.message}"]
 
 
-class _Typed(str):
+class _RawValue(str):
     """The text after the ``=`` in a ``NAME=VALUE`` argument, before it is converted to the field's type."""
 
     __slots__ = ()
@@ -180,26 +185,26 @@ class _Typed(str):
         return _parse_payload(self, name)
 
 
-async def _as_described(
-    client: GatewayClient, wanted: list[tuple[str, Any]], *, may_be_repeated: bool
+async def _convert_and_validate(
+    client: GatewayClient, requested: list[tuple[str, Any]], *, may_be_repeated: bool
 ) -> list[tuple[str, Any]]:
     """Convert the ``NAME=VALUE`` fields of actions to their declared types, and validate the payloads.
 
     Raises ActionNotTaken if a module would refuse a payload. With ``may_be_repeated`` the validation is skipped,
     because the first attempt may already have been accepted under earlier rules.
     """
-    description = await client.known_description() if any(kind not in PAYLOADS for kind, _ in wanted) else None
+    description = await client.known_description() if any(kind not in PAYLOADS for kind, _ in requested) else None
     schemas = actions_of(description) if description else PAYLOADS
-    for kind, payload in wanted:
+    for kind, payload in requested:
         fields: Any = schemas.get(kind, {}).get("properties", {})
-        typed_in = {name: one for name, one in payload.items() if isinstance(one, _Typed)}
-        payload |= {name: one.read(name, fields.get(name, {})) for name, one in typed_in.items()}
-        if not may_be_repeated and (why := module_refusal(description, kind, payload)):
-            raise ActionNotTaken("denied", why, remedy=f"nothing was sent; see `agentworld submit --help {kind}`")
-    return wanted
+        raw_values = {name: value for name, value in payload.items() if isinstance(value, _RawValue)}
+        payload |= {name: value.read(name, fields.get(name, {})) for name, value in raw_values.items()}
+        if not may_be_repeated and (refusal := module_refusal(description, kind, payload)):
+            raise ActionNotTaken("denied", refusal, remedy=f"nothing was sent; see `agentworld submit --help {kind}`")
+    return requested
 
 
-async def _explained(kind: str, gateway: str) -> Answer:
+async def _describe_action_kind(kind: str, gateway: str) -> Answer:
     """Return the result of ``submit --help KIND``: the payload fields of the action kind, as the node describes
     them.
     """
@@ -213,19 +218,19 @@ async def _explained(kind: str, gateway: str) -> Answer:
     def show() -> None:
         for module, schema in payloads.items():
             fields = schema.get("properties", {})
-            such_as = value_text(example(schema)) if module else EXAMPLES.get(kind, "{}")
-            about = schema.get("description", "" if "properties" in schema else "Nobody has said what it takes.")
+            sample = value_text(example(schema)) if module else EXAMPLES.get(kind, "{}")
+            explanation = schema.get("description", "" if "properties" in schema else "Nobody has said what it takes.")
             print_pairs(
-                f"{kind} '{such_as}'  {about}" + (f"  ({module})" if module else ""),
+                f"{kind} '{sample}'  {explanation}" + (f"  ({module})" if module else ""),
                 [(name, field_text(schema, name)) for name in fields],
             )
 
     return Answer(payloads, show)
 
 
-def _actor(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first: int) -> Agent:
+def _create_agent(signer: Ed25519Signer, genesis: Genesis, agent: str, *, first_nonce: int) -> Agent:
     """Create an agent whose next action is signed with the nonce ``first_nonce``."""
-    return Agent(signer, world_id=genesis.world_id, actor_id=agent, clock=lambda: (first - 1) * 1000)
+    return Agent(signer, world_id=genesis.world_id, actor_id=agent, clock=lambda: (first_nonce - 1) * 1000)
 
 
 def _login_name() -> str:
@@ -236,58 +241,58 @@ def _login_name() -> str:
         return "me"
 
 
-def _check_nonce(first: int) -> None:
+def _check_nonce(nonce: int) -> None:
     """Raise InvalidField for a nonce far in the future, such as a time in nanoseconds instead of microseconds.
 
     The nonce also serves as the action's timestamp, so the node would report a misleading clock error.
     """
-    if first > time.time_ns() // 100:
+    if nonce > time.time_ns() // 100:
         remedy = "use the time in microseconds, such as $(date +%s%6N)"
-        raise InvalidField("is too far ahead of the time", field="--nonce", value=first, remedy=remedy)
+        raise InvalidField("is too far ahead of the time", field="--nonce", value=nonce, remedy=remedy)
 
 
-def _how_to_repeat(actions: list[ActionEnvelope]) -> str:
+def _retry_advice(actions: list[ActionEnvelope]) -> str:
     """Return advice on how to retry actions whose outcome is unknown.
 
     If the client has re-signed them under new nonces, a retry is not safe, so the advice is to look up the receipt.
     """
-    renewed = [newest(action).action_id for action in actions if newest(action) is not action]
-    if renewed:
-        return f"see what became of them with `agentworld inspect receipt {renewed[-1]}`"
+    resigned_ids = [newest(action).action_id for action in actions if newest(action) is not action]
+    if resigned_ids:
+        return f"see what became of them with `agentworld inspect receipt {resigned_ids[-1]}`"
     return f"run the same command with --nonce {actions[0].nonce} to send them again; what was taken counts once"
 
 
-def _wanted(words: list[str], files: list[Path]) -> list[tuple[str, Any]]:
+def _collect_actions(words: list[str], files: list[Path]) -> list[tuple[str, Any]]:
     """Return the kind and payload of each action in the arguments or files.
 
     Raises InvalidField if both are given, so that no input is silently ignored.
     """
     if not files:
-        return _actions_of(words)
+        return _parse_arguments(words)
     if words:
         raise InvalidField("cannot stand beside --file", field="KIND", value=words[0], remedy="put all into the file")
     return [action for file in files for action in _read_actions(file)]
 
 
-def _actions_of(words: list[str]) -> list[tuple[str, Any]]:
+def _parse_arguments(words: list[str]) -> list[tuple[str, Any]]:
     """Parse arguments of the form ``KIND [PAYLOAD | NAME=VALUE ...]`` into pairs of kind and payload."""
     if not words:
         raise InvalidField("is required", field="KIND", remedy="give a kind such as agent.register, or --file")
     actions: list[tuple[str, Any]] = []
-    may_follow = False
+    payload_allowed = False
     for word in words:
         is_payload = word.lstrip().startswith(("{", "[", '"')) or word.isdigit()
         name, is_field, value = word.partition("=")
         if is_field and not is_payload:
             if not actions or name in actions[-1][1]:
-                says = "is given twice" if actions else "has no kind before it"
-                raise InvalidField(says, field=name, value=value, remedy="write KIND NAME=VALUE … for each action")
-            actions[-1][1][typed_text(name, field="NAME")] = _Typed(typed_text(value, field=name))
-            may_follow = False
+                message = "is given twice" if actions else "has no kind before it"
+                raise InvalidField(message, field=name, value=value, remedy="write KIND NAME=VALUE … for each action")
+            actions[-1][1][typed_text(name, field="NAME")] = _RawValue(typed_text(value, field=name))
+            payload_allowed = False
             continue
-        if is_payload and not may_follow:
-            says = "is a second payload for one action" if actions else "has no kind before it"
-            raise InvalidField(says, field="PAYLOAD", value=word, remedy="write KIND PAYLOAD for each action")
+        if is_payload and not payload_allowed:
+            message = "is a second payload for one action" if actions else "has no kind before it"
+            raise InvalidField(message, field="PAYLOAD", value=word, remedy="write KIND PAYLOAD for each action")
         if is_payload:
             payload = _parse_payload(word)
             if not isinstance(payload, dict):
@@ -295,7 +300,7 @@ def _actions_of(words: list[str]) -> list[tuple[str, Any]]:
             actions[-1] = (actions[-1][0], payload)
         else:
             actions.append((word, {}))
-        may_follow = not is_payload
+        payload_allowed = not is_payload
     return actions
 
 
@@ -304,8 +309,10 @@ def _parse_payload(word: str, field: str = "PAYLOAD") -> Any:
         return parse_json(typed_text(word, field=field), field=field)
     except InvalidField as error:
         # Shells strip quotes, so the JSON that arrives here often differs from the text that the user typed.
-        whole = "payload in single quotes: '{\"to\": [3, 4]}'" if field == "PAYLOAD" else "value in single quotes"
-        error.remedy = f"{error.remedy}; in a shell, put the whole {whole}"
+        quoting_hint = (
+            "payload in single quotes: '{\"to\": [3, 4]}'" if field == "PAYLOAD" else "value in single quotes"
+        )
+        error.remedy = f"{error.remedy}; in a shell, put the whole {quoting_hint}"
         raise
 
 
@@ -339,7 +346,7 @@ def _read_action(item: object, field: str) -> tuple[str, Any]:
     return item["kind"], payload
 
 
-def _status(receipt: dict[str, Any]) -> str:
+def _receipt_status(receipt: dict[str, Any]) -> str:
     """Return the status in a receipt. For an error, return "unknown" if the gateway did not respond, else "refused"."""
     if "error" not in receipt:
         return str(receipt["status"])
@@ -349,7 +356,7 @@ def _status(receipt: dict[str, Any]) -> str:
 def _receipt_row(receipt: dict[str, Any]) -> list[object]:
     if "error" in receipt:
         error = receipt["error"]
-        says = "; ".join(str(error[name]) for name in ("message", "remedy") if name in error)
-        return [receipt.get("action_id"), _status(receipt), None, f"{error['code']}: {says}"]
+        message = "; ".join(str(error[name]) for name in ("message", "remedy") if name in error)
+        return [receipt.get("action_id"), _receipt_status(receipt), None, f"{error['code']}: {message}"]
     outcome = outcome_text(receipt) if receipt["status"] == "committed" else "-"
     return [receipt["action_id"], receipt["status"], receipt.get("height"), outcome]

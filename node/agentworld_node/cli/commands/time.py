@@ -27,6 +27,6 @@ async def time_(
     While the world is paused, no beats (periodic timer events) occur, and the actions of agents wait. A step admits the
     waiting actions and then runs one beat. After a restart, the world runs at normal speed.
     """
-    wish = {name: value for name, value in (("do", do), ("speed", speed)) if value is not None}
-    now = await supervisor_client(gateway).time(wish)
-    return Answer(now, lambda: console.print(describe_time(now)))
+    request = {name: value for name, value in (("do", do), ("speed", speed)) if value is not None}
+    time_state = await supervisor_client(gateway).time(request)
+    return Answer(time_state, lambda: console.print(describe_time(time_state)))

@@ -84,26 +84,26 @@ def up(
     if not detach:
         asyncio.run(_supervise(choice, port, output, share=share))
         return None
-    new = not WorldFolder(choice.folder).genesis_file.exists()
+    is_new = not WorldFolder(choice.folder).genesis_file.exists()
     # Check this here, because the error line relayed from a failed supervisor has no room for the install command.
     check_installed(choice.reading.given)
     process = _start_detached(choice.folder, choice.files, port, share=share)
-    state, notices = asyncio.run(_started(choice, process))
+    state, notices = asyncio.run(_wait_until_started(choice, process))
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_applied((), notices)
-        _print_way_in(state, new=new, detached=True)
+        _print_getting_started(state, is_new=is_new, detached=True)
 
-    return Answer({**dataclasses.asdict(state), "notices": notices}, for_people)
+    return Answer({**dataclasses.asdict(state), "notices": notices}, print_text)
 
 
-async def _started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
+async def _wait_until_started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
     """Wait until a detached world is running, and return its state and the notices about its manifests."""
     state = await until_running(
         choice.folder, process, choice.folder / OUT, on_progress=lambda line: errors.print(line, markup=False)
     )
-    given = choice.reading.given if choice.files else ()
-    applied = await ControlClient(running_supervisor(choice.folder)).apply(given, dry_run=True)
+    manifests = choice.reading.given if choice.files else ()
+    applied = await ControlClient(running_supervisor(choice.folder)).apply(manifests, dry_run=True)
     return state, [*choice.reading.notices, *applied.notices]
 
 
@@ -113,13 +113,13 @@ def _preview(choice: Choice, port: int | None) -> Answer:
         WorldFolder(choice.folder).prepare()
     reading = choice.reading
     applied = Supervisor(choice.folder, port=port).preview(reading.given, config_maps=reading.config_maps)
-    what = "would go on with the world" if local_world(choice.folder) else "would make a new world"
-    then = f"{what} in {choice.folder} (dry run)"
+    plan = "would go on with the world" if local_world(choice.folder) else "would make a new world"
+    closing_line = f"{plan} in {choice.folder} (dry run)"
     notices = [*reading.notices, *applied.notices, *migration_notices(choice.folder)]
-    return applied_answer(applied.outcomes, notices, dry_run=True, then=then)
+    return applied_answer(applied.outcomes, notices, dry_run=True, then=closing_line)
 
 
-class _LastingOutput(io.FileIO):
+class _BestEffortOutput(io.FileIO):
     """An output file that logs and drops failed writes, so that a closed pipe does not stop a running world."""
 
     def write(self, data: Any) -> int:
@@ -130,9 +130,9 @@ class _LastingOutput(io.FileIO):
             return len(data)
 
 
-def _lasting(stream: TextIO) -> TextIO:
+def _best_effort_stream(stream: TextIO) -> TextIO:
     """Return a text stream for the same file descriptor that ignores write errors."""
-    output = io.BufferedWriter(_LastingOutput(stream.fileno(), "w", closefd=False))
+    output = io.BufferedWriter(_BestEffortOutput(stream.fileno(), "w", closefd=False))
     return io.TextIOWrapper(output, encoding=stream.encoding, errors=stream.errors, line_buffering=True)
 
 
@@ -146,75 +146,75 @@ def _create_view(output: Output) -> JsonView | LiveView | PlainView:
 
 async def _supervise(choice: Choice, port: int | None, output: Output, *, share: bool = False) -> None:
     """Run the supervisor in this process and display the world's state, until the world is stopped."""
-    folder, reading = choice.folder, choice.reading
-    home = WorldFolder(folder)
-    home.prepare()
-    new = not home.genesis_file.exists()
-    log_to(folder / "supervisor.log")
-    sys.stdout, sys.stderr = _lasting(sys.stdout), _lasting(sys.stderr)
+    world_dir, reading = choice.folder, choice.reading
+    world_files = WorldFolder(world_dir)
+    world_files.prepare()
+    is_new = not world_files.genesis_file.exists()
+    log_to(world_dir / "supervisor.log")
+    sys.stdout, sys.stderr = _best_effort_stream(sys.stdout), _best_effort_stream(sys.stderr)
     view = _create_view(output)
-    supervisor = Supervisor(folder, port=port, on_state=view.show)
+    supervisor = Supervisor(world_dir, port=port, on_state=view.show)
 
     def ready(applied: Applied) -> None:
-        remember(folder, choice.project)
-        lacking = store_secrets(choice)
+        remember(world_dir, choice.project)
+        secret_notices = store_secrets(choice)
         if output is Output.json:
             return
         # Omit the notices if we generated the default manifests ourselves, because the user did not write them.
-        notices = [*reading.notices, *applied.notices, *lacking] if choice.files or not reading.given else []
+        notices = [*reading.notices, *applied.notices, *secret_notices] if choice.files or not reading.given else []
         print_applied(applied.outcomes, notices)
         # In the background, this output goes to a log file that users may pass on, so we omit the secret share links.
-        is_logged = (folder / OUT).exists() and os.path.samestat((folder / OUT).stat(), os.fstat(1))
+        is_logged = (world_dir / OUT).exists() and os.path.samestat((world_dir / OUT).stat(), os.fstat(1))
         state = dataclasses.replace(supervisor.state, shared={}) if is_logged else supervisor.state
-        _print_way_in(state, new=new, detached=False)
+        _print_getting_started(state, is_new=is_new, detached=False)
 
     raise_open_file_limit()
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(LoopErrorHandler().handle)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, supervisor.stop)
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signal_number, supervisor.stop)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():
-        wish = usual_wish() if share else None
-        await supervisor.run(reading.given, config_maps=reading.config_maps, ready=ready, share=wish)
+        share_request = usual_wish() if share else None
+        await supervisor.run(reading.given, config_maps=reading.config_maps, ready=ready, share=share_request)
     if output is not Output.json:
-        print_line(f"everything has stopped; go on where it was with: agentworld up {words_for(folder)}")
+        print_line(f"everything has stopped; go on where it was with: agentworld up {words_for(world_dir)}")
 
 
-def _refuse_running(folder: Path) -> None:
-    if is_running(folder):
+def _refuse_running(world_dir: Path) -> None:
+    if is_running(world_dir):
         raise InvalidField(
             "a supervisor runs the world of this folder already",
             field="--data",
-            value=folder,
+            value=world_dir,
             remedy="change the world with `agentworld apply`, or stop it with `agentworld down`",
         )
 
 
 def _start_detached(
-    folder: Path, files: Sequence[Path], port: int | None, *, share: bool = False
+    world_dir: Path, files: Sequence[Path], port: int | None, *, share: bool = False
 ) -> subprocess.Popen[bytes]:
     """Start ``agentworld up`` for the world as a background process, and return the process."""
-    WorldFolder(folder).prepare()
-    _refuse_running(folder)
-    words = [sys.executable, "-m", "agentworld_node", "up", "--data", str(folder.absolute())]
-    given = [path if path == STANDARD_INPUT else path.absolute() for path in files]
-    words += [part for path in given for part in ("--filename", str(path))]
+    WorldFolder(world_dir).prepare()
+    _refuse_running(world_dir)
+    arguments = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world_dir.absolute())]
+    paths = [path if path == STANDARD_INPUT else path.absolute() for path in files]
+    arguments += [part for path in paths for part in ("--filename", str(path))]
     if port is not None:
-        words += ["--port", str(port)]
+        arguments += ["--port", str(port)]
     if share:
-        words.append("--share")
-    (folder / OUT).unlink(missing_ok=True)
+        arguments.append("--share")
+    (world_dir / OUT).unlink(missing_ok=True)
     # Open in append mode, so that the file can be truncated while the supervisor writes to it.
-    with (folder / OUT).open("ab") as out, tempfile.TemporaryFile(dir=folder) as typed:
+    with (world_dir / OUT).open("ab") as out, tempfile.TemporaryFile(dir=world_dir) as stdin_copy:
         # This process has already consumed standard input, so the supervisor gets a copy of it.
-        typed.write(read_file(STANDARD_INPUT) if STANDARD_INPUT in files else b"")
-        typed.seek(0)
+        stdin_copy.write(read_file(STANDARD_INPUT) if STANDARD_INPUT in files else b"")
+        stdin_copy.seek(0)
         return subprocess.Popen(  # noqa: S603 - our own command, no shell
-            words, stdin=typed, stdout=out, stderr=out, start_new_session=True
+            arguments, stdin=stdin_copy, stdout=out, stderr=out, start_new_session=True
         )
 
 
-def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
+def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -> None:
     """Print the addresses and paths of a running world, the commands to try next, and any share links."""
     if notice := native_notice():
         print_applied((), [notice])
@@ -232,7 +232,7 @@ def _print_way_in(state: WorldState, *, new: bool, detached: bool) -> None:
         ],
     )
     print_line(f"\nTry next{'' if detached else ', in another terminal'}:\n")
-    for line in next_steps(state, new=new, elsewhere=not detached):
+    for line in next_steps(state, new=is_new, elsewhere=not detached):
         print_line(f"  {line}")
     print_line("")
     print_links(state.shared)

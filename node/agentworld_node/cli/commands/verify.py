@@ -44,16 +44,16 @@ async def verify(
     Exit codes: 0 if everything is valid; 4 if the verification fails; 3 if the source does not respond or has not
     reached the height; 1 if the source cannot be read; 2 for a usage error.
     """
-    async with open_source(source or gateway) as place:
+    async with open_source(source or gateway) as world_source:
         verifier = Verifier(
-            await place.genesis(),
+            await world_source.genesis(),
             replay=replay,
             store=None if store is None else BundleStore(store),
             trusted_genesis=genesis_hash,
             sandbox=new_sandbox() if replay else None,
         )
         with progress_bar("replaying" if replay else "verifying") as advance:
-            report = await verifier.verify(place, start=start, up_to=up_to, progress=advance)
-        if isinstance(place, ArchiveSource):
-            place.check_rest(verifier.chain)
+            report = await verifier.verify(world_source, start=start, up_to=up_to, progress=advance)
+        if isinstance(world_source, ArchiveSource):
+            world_source.check_rest(verifier.chain)
     return Answer(report.as_dict(), lambda: print_verification_report(report, pinned=genesis_hash is not None))

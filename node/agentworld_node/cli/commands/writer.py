@@ -20,7 +20,7 @@ from agentworld_node.cli.governance_keys import governance_signers
 from agentworld_node.cli.options import DEFAULT_GATEWAY, KEY_OPTIONAL_HELP, Gateway
 from agentworld_node.cli.output import console
 
-VALID_MS = 60_000
+REQUEST_VALIDITY_MS = 60_000
 
 writer_app = command_group("writer", "Choose the writer, which orders the actions.")
 
@@ -46,19 +46,19 @@ async def transfer(
         check_has_lease((await client.genesis()).parameters)
         directory, before = await client.directory(), await client.writer()
         if before["holder_id"] == to:
-            says = f"{to} writes, term {before['term']}, as before"
-            return Answer({"from": to, **before, "took_ms": 0}, lambda: console.print(says))
+            message = f"{to} writes, term {before['term']}, as before"
+            return Answer({"from": to, **before, "took_ms": 0}, lambda: console.print(message))
         request = WriterTransfer(
             world_id=directory.world_id,
             target_id=to,
             term=before["term"],
-            expires_at_ms=unix_ms() + VALID_MS,
+            expires_at_ms=unix_ms() + REQUEST_VALIDITY_MS,
             signatures=(),
         )
         for signer in governance_signers(key or [], gateway, directory):
             request = add_signature(request, signer)
-        began = time.monotonic()
+        started_at = time.monotonic()
         after = await client.transfer_writer(request)
-    done = {"from": before["holder_id"], **after, "took_ms": int((time.monotonic() - began) * 1000)}
-    moved = f"from {done['from']} in {done['took_ms']} ms"
-    return Answer(done, lambda: console.print(f"{done['holder_id']} writes, term {done['term']}, {moved}"))
+    result = {"from": before["holder_id"], **after, "took_ms": int((time.monotonic() - started_at) * 1000)}
+    details = f"from {result['from']} in {result['took_ms']} ms"
+    return Answer(result, lambda: console.print(f"{result['holder_id']} writes, term {result['term']}, {details}"))

@@ -140,7 +140,7 @@ async def test_a_node_that_does_not_run_here_is_refused(tmp_path: Path, monkeypa
 
 async def test_a_node_that_does_not_answer_is_named_after_a_few_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
     """A frozen process still has its connections taken by the kernel, and never says a word."""
-    monkeypatch.setattr(consensus, "ANSWER_SECONDS", 0.2)
+    monkeypatch.setattr(consensus, "REQUEST_TIMEOUT_SECONDS", 0.2)
     async with silent_server() as url:
         shown = await invoke("--gateway", url)
     assert shown.exit_code == NO_ANSWER, shown.output

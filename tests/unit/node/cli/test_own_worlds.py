@@ -19,7 +19,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_node.cli import local_worlds
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.commands import status as status_command
-from agentworld_node.cli.commands.down import _lacks_in_bucket
+from agentworld_node.cli.commands.down import _incomplete_backup_warning
 from agentworld_node.cli.commands.up import next_steps
 from agentworld_node.cli.local_worlds import DATA_VARIABLE, LocalWorld, only_running, remember, words_for
 from agentworld_node.cli.options import DEFAULT_GATEWAY
@@ -293,4 +293,4 @@ def test_whoever_stops_a_world_hears_what_its_bucket_lacks(tmp_path: Path, said:
         log = tmp_path / "nodes" / f"aurora-{number}" / "log"
         log.parent.mkdir(parents=True)
         log.write_text(f"2026-12-22 22:17:36.021+00:00 WARNING agentworld_node.backup.uploader: {words}\n")
-    assert _lacks_in_bucket(tmp_path) == (said[0] if lacks else "")
+    assert _incomplete_backup_warning(tmp_path) == (said[0] if lacks else "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agentworld_node.cli.commands.dev import _example
+from agentworld_node.cli.commands.dev import _example_action
 from agentworld_node.cli.module_files import read_module
 from agentworld_node.cli.script_hints import example_of, start_of
 
@@ -51,4 +51,4 @@ def test_a_long_script_has_hints_too_and_one_at_the_limit_of_the_parser_none() -
 
 def test_the_action_to_try_of_a_compiled_module_fits_its_description() -> None:
     purse = read_module(Path(__file__).parents[4] / "examples" / "modules" / "typescript" / "purse.wasm")
-    assert _example(purse) == ("purse.pay", '{"to": "text", "amount": 1}')
+    assert _example_action(purse) == ("purse.pay", '{"to": "text", "amount": 1}')

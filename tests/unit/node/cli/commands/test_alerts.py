@@ -62,8 +62,8 @@ async def test_dead_letters_are_shown_sent_again_and_dropped(letters: RunningNod
 async def test_a_list_says_what_it_leaves_out_and_letters_of_one_sink_can_be_dropped(
     letters: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dead_letters, "PAGE", 2)
-    monkeypatch.setattr(dead_letters, "MOST_LETTERS", 2)
+    monkeypatch.setattr(dead_letters, "PAGE_SIZE", 2)
+    monkeypatch.setattr(dead_letters, "MAX_LETTERS_PER_COMMAND", 2)
     cut = await run(letters, "dead-letters", "list", "--count", 1, "-o", "json")
     (first,) = json.loads(cut.stdout)
     assert f"these are 1 of 3 dead letters of v0; `--after {first['number']}` shows the next" in cut.stderr

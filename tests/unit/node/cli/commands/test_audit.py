@@ -79,7 +79,7 @@ async def test_the_last_entries_are_shown_in_words(world: MemoryWorld) -> None:
 
 
 async def test_new_entries_are_followed(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(audit, "POLL_SECONDS", 0.01)
     said: list[dict[str, Any]] = []
     monkeypatch.setattr(audit, "print_json", said.append)
     following = asyncio.create_task(

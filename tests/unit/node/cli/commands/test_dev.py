@@ -21,7 +21,7 @@ from agentworld_core.messages import Directory
 from agentworld_core.world.modules.genesis_modules import next_version
 from agentworld_node.cli.app import FAILED
 from agentworld_node.cli.commands import dev
-from agentworld_node.cli.commands.dev import own_folder, running_gateway
+from agentworld_node.cli.commands.dev import dev_world_dir, running_gateway
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.local_worlds import LocalWorld
 from agentworld_node.node import Node
@@ -56,7 +56,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
     data.parent.mkdir(parents=True)
     unpack(tmp_path / "legacy")["whole"].rename(data)
     with pytest.raises(NotAvailable, match="not in this test"):
-        async with dev._own_world(folder, [tmp_path / "rules.py"], [], Output.json):
+        async with dev._run_dev_world(folder, [tmp_path / "rules.py"], [], Output.json):
             pass
     documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     (notice,) = [document["notice"] for document in documents if "notice" in document]
@@ -66,7 +66,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
 def test_rules_are_for_their_own_world_or_the_one_that_all_commands_mean(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own, other = own_folder(tmp_path / "Fischmärkte.py"), own_folder(tmp_path / "a" / "Fischmärkte.py")
+    own, other = dev_world_dir(tmp_path / "Fischmärkte.py"), dev_world_dir(tmp_path / "a" / "Fischmärkte.py")
     assert (own.name.startswith("fischmarkte-"), own != other) == (True, True)
     worlds = [
         LocalWorld("aurora", tmp_path / "aurora", True, "http://127.0.0.1:8080"),
@@ -126,12 +126,12 @@ def test_one_key_puts_a_module_into_force_in_a_few_blocks_and_leaves_no_proposal
 
 
 def test_actions_of_one_kind_do_not_hide_those_of_another() -> None:
-    workshop = dev._Workshop(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
+    workshop = dev._DevSession(GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table)
 
     def is_shown(kind: str) -> bool:
         taken = {"actor_id": "eve", "kind": kind, "payload": {}}
         event = {"event_id": 1, "tick": 1, "kind": "action.taken", "payload": taken, "caused_by": ""}
-        return workshop._is_news(event, Text(kind))
+        return workshop._passes_throttle(event, Text(kind))
 
     assert not all(is_shown("town.work") for _ in range(10))
     assert is_shown("town.buy")
@@ -148,11 +148,11 @@ async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, mo
     reads[failing].side_effect = [GatewayUnreachable("the gateway does not answer"), reads[failing].return_value]
     for name, read in {**reads, "find_other_modules": AsyncMock(return_value=[])}.items():
         monkeypatch.setattr(dev, name, read)
-    workshop = dev._Workshop(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
-    monkeypatch.setattr(workshop, "_enact", AsyncMock(return_value=("1.0.0", None)))
-    sources = [dev._Source(script, None)]
+    workshop = dev._DevSession(AsyncMock(), "http://127.0.0.1:1", [agent("ada"), agent("bob")], Output.table)
+    monkeypatch.setattr(workshop, "_activate", AsyncMock(return_value=("1.0.0", None)))
+    sources = [dev._WatchedFile(script, None)]
     for _ in range(4):
-        await workshop.take_saves(sources, prune=False)
+        await workshop.reload_saved_files(sources, prune=False)
     shown = "".join(capsys.readouterr())
     assert [shown.count(text) for text in ("does not answer", "table nets", "try it")] == [1, 1, 1]
     assert [read.await_count for read in reads.values()] == [2, 2 if failing == "read_record" else 1]
