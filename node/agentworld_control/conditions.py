@@ -126,9 +126,7 @@ OTHER_OPERATOR = "OtherOperator"
 
 @dataclass(frozen=True, kw_only=True)
 class Condition:
-    """A Kubernetes-style status condition, with a machine-readable reason and a message that tells the user what to
-    do.
-    """
+    """A Kubernetes-style status condition, with a stable reason and a message that tells the user what to do."""
 
     type: str
     status: str

@@ -356,14 +356,14 @@ def _describe_lost_blocks(observed: ObservedWorld) -> str:
     responding_members = [member for member in observed.directory.members if member.member_id in answering]
     if not is_quorum(observed.directory, answering):
         return ""  # these nodes cannot commit blocks, and the others may only be starting
-    lost_range = (
-        f"the blocks from {best_height + 1} to {observed.reached}"
-        if best_height
-        else f"their blocks, up to {observed.reached} at least"
-    )
+    if best_height:
+        lost_range = f"the blocks from {best_height + 1} to {observed.reached}"
+    else:
+        lost_range = f"their blocks, up to {observed.reached} at least"
     message = f"have lost {lost_range}; they wait, and do not make others in their place"
     if any(status.regaining for status in observed.statuses.values()):
-        return f"all nodes {message}. The blocks come back from the bucket, up to {best_height} so far: there is nothing to do"
+        progress = f"The blocks come back from the bucket, up to {best_height} so far"
+        return f"all nodes {message}. {progress}: there is nothing to do"
     away = [node.name for node in observed.validators if node.name not in observed.statuses]
     if away:
         affected = listing([member.member_id for member in responding_members])
@@ -372,9 +372,8 @@ def _describe_lost_blocks(observed: ObservedWorld) -> str:
         affected = "all nodes"
         steps = [f"To go on, {observed.how_to_restore()}"]
         if best_height:
-            steps.append(
-                f"or go on from block {best_height} without what was committed after it: {observed.how_to_continue(best_height)}"
-            )
+            instructions = observed.how_to_continue(best_height)
+            steps.append(f"or go on from block {best_height} without what was committed after it: {instructions}")
     return f"{affected} {message}. {'; '.join(steps)}"
 
 

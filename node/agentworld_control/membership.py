@@ -595,8 +595,7 @@ class _MembershipReconciler:
     async def _publish_revocations(
         self, current: Directory, statements: Mapping[str, Revocation]
     ) -> tuple[tuple[str, Refusal], ...]:
-        """Send each node a batch of the revocations that it lacks, and return the permanent rejections with their key
-        IDs.
+        """Send each node a batch of the revocations that it lacks, and return the permanent rejections.
 
         Revocations of keys that the directory still trusts go first. The next reconcile sends the next batch.
         """
@@ -629,8 +628,7 @@ class _MembershipReconciler:
     def _plan_inputs(self, current: Directory, result: MembershipResult) -> MembershipInputs:
         """Assemble the input of the membership planner from the node reports, the key rings and the result so far."""
         reports = self._reports
-        # A lost validator key can be replaced only if no governance key is lost, because governance must sign the
-        # change.
+        # A lost validator key can be replaced only if no governance key is lost, because governance signs the change.
         governance_is_intact = all(self._keys[name].spec.purpose == "Validator" for name in result.lost)
         remote_keys = [node.key for node in self._validators if node.node_id in self._remote_members]
         local_nodes = [node for node in self._validators if node.name in reports and node.key not in remote_keys]
@@ -776,8 +774,7 @@ class _MembershipReconciler:
             if not signing_key_id and signers:
                 signing_key_id = signers[max(signers)].key_id
             if signing_key_id not in [signer.key_id for signer in signers.values()]:
-                # The backend has lost the signing key. The key directory may hold the only copy, so do not overwrite
-                # it.
+                # The backend has lost the signing key. The key directory may hold the only copy, so leave it as is.
                 continue
             signing_key_ids[node.key] = signing_key_id
             # Keep the signing key, even if it is revoked, until another key takes over.

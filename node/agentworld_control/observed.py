@@ -135,9 +135,7 @@ class ObservedWorld(Observation):
         return "restore the data folder of a validator from a backup"
 
     def how_to_continue(self, height: int) -> str:
-        """Return the instructions for resuming the world from the block at ``height``, giving up the lost later
-        blocks.
-        """
+        """Return the instructions for resuming the world from ``height``, giving up the lost later blocks."""
         return f'give the World the annotation {CONTINUE_AT}: "{height}" and run `agentworld apply` with it'
 
     def how_to_ask_for_votes(self) -> str:
@@ -186,9 +184,7 @@ class ObservedWorld(Observation):
 
     @property
     def listeners(self) -> list[str]:
-        """The names of the nodes that must confirm revocations and directories: all local nodes that should be
-        running.
-        """
+        """The names of all local nodes that should be running, and so must confirm revocations and directories."""
         names = [node.name for node in self.validators if not self.is_suspended(node) and not node.leaving]
         return [*names, *self.followers]
 
@@ -202,9 +198,7 @@ class ObservedWorld(Observation):
         return [name for name in self.listeners if key_id not in self._confirmed.get(name, ())]
 
     def behind_directory(self) -> list[str]:
-        """Return the names of the nodes that should be running and are not known to use the latest membership
-        directory.
-        """
+        """Return the names of the nodes that should be running and have not reported the latest directory epoch."""
         epoch = self.directory.epoch if self.directory else 0
         return [
             name for name in self.listeners if name not in self.statuses or self.statuses[name].directory.epoch < epoch

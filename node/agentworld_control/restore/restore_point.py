@@ -76,7 +76,7 @@ async def find_restore_point(source: BucketSource, *, height: int | None, identi
     if not 1 <= epoch <= len(directories):
         raise NotFound("the bucket has no such epoch", field="epoch", value=epoch, remedy="; ".join(ignored) or None)
     # Verify the block's signatures. Otherwise the holder of a retired governance key could forge a block that names an
-    # epoch in which that key was valid.
+    # epoch in which that key was valid, and then sign key backups and revocations with it.
     check_standalone(last, directories[epoch - 1])
     # Key backups and revocations may be newer than the block, so later directories can verify them too.
     current_and_later = directories[epoch - 1 :]

@@ -44,7 +44,7 @@ They list the keys that were copied from the storage template, so that a key can
 """
 # Annotation on a volume claim with the storage class that the user chose, as opposed to the cluster's default.
 CHOSEN_CLASS = "agentworld.dev/storage-class"
-# Annotation on pods that changes with their mounted files. Changing it makes the kubelet refresh the files at once.
+# Annotation on pods that changes with their mounted files, which makes the kubelet refresh the files immediately.
 MOUNTS_REVISION = "agentworld.dev/mounts-revision"
 # Annotation on a validator's pod with the validator's member ID.
 NODE_ID = "agentworld.dev/node-id"
