@@ -29,7 +29,7 @@ GENESIS = "ab" * 32
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (layout, bucket_index, bucket_source):
-        monkeypatch.setattr(module, "PAGE", 4)
+        monkeypatch.setattr(module, "PAGE_ROWS", 4)
     monkeypatch.setattr(bucket_index, "AGAIN_SECONDS", 0.01)
 
 

@@ -38,7 +38,7 @@ OTHER_SPEC = dataclasses.replace(SPEC, prefix="other")
 
 def use_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (layout, source, index, uploader, pruning):
-        monkeypatch.setattr(module, "PAGE", PAGE)
+        monkeypatch.setattr(module, "PAGE_ROWS", PAGE)
 
 
 class PruningWorld:
