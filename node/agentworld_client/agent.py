@@ -79,7 +79,9 @@ class ConnectedAgent:
             except ActionNotTaken as refused:
                 if refused.code == "already_exists":
                     await self.register()
-                elif not (is_taken := refused.code == "unauthorized"):  # also if the id's owner has left
+                elif refused.code == "unauthorized":  # also if the id's owner has left
+                    is_taken = True
+                else:
                     raise
         if is_taken:
             remedy = "use the key that registered it, or another id"
@@ -131,10 +133,18 @@ class ConnectedAgent:
         this agent id has caused or is named in. With ``follow=False``, the iteration ends at the latest block. The
         stream resumes by itself after a node restart.
         """
-        # an empty list matches no event
-        kinds = () if kind == "*" else (kind,) if isinstance(kind, str) else tuple(kind) or ("",)
-        tip = None if follow else await self.client.tip()
-        to = None if follow else 0 if tip is None else tip.height
+        kinds: tuple[str, ...]
+        if kind == "*":
+            kinds = ()
+        elif isinstance(kind, str):
+            kinds = (kind,)
+        else:
+            # An empty collection must match no event, whereas an empty filter would match all.
+            kinds = tuple(kind) or ("",)
+        to = None
+        if not follow:
+            tip = await self.client.tip()
+            to = 0 if tip is None else tip.height
         async for block in self.client.events(start, to=to, wanted=EventFilter(kinds, agent)):
             for event in map(Event.from_json, block["events"]):
                 yield event
@@ -252,7 +262,9 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
             if not error.retryable:
                 raise
             raise OutcomeUnknown(str(error), action=action) from error
-        refused = result.get("error") or (result if result.get("ok") is False else None)
+        refused = result.get("error") or None
+        if refused is None and result.get("ok") is False:  # committed, but refused by the rules
+            refused = result
         if refused is None and result["status"] == "committed":
             return result
         # "waiting" means that another action with this nonce is in the mempool. Either of them may still be committed.

@@ -53,23 +53,16 @@ class EventStreams:
         # In a filtered stream we could not tell whether block `to` has passed, so a bounded stream is filtered locally.
         server_filter = EVERYTHING if to is not None else wanted
         cursor = _Cursor(first, self._logged_errors, has_gaps=server_filter != EVERYTHING)
-        reconnect_timeout = (
-            self._transport.patience and max(self._transport.patience, RESTART_SECONDS)
-            if patience is None
-            else patience
-        )
+        reconnect_timeout = self._reconnect_timeout(patience)
+        # The longer timeout applies only after the first item, so that a wrong address fails quickly.
         timeout = self._transport.patience
         backoff = Backoff(initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
         failed_urls: set[str] = set()
         while to is None or first <= to:
             url = self._transport.url  # a concurrent request may fail over in the meantime
             try:
-                if cursor.lost_at is not None and encode(genesis) != await self._transport.request_once(
-                    url, "GET", "/v1/genesis"
-                ):
-                    raise WrongWorld(
-                        "another world has taken the place of this one", field="gateway", value=without_credentials(url)
-                    )
+                if cursor.lost_at is not None:
+                    await self._check_same_world(url, genesis)
                 async with aclosing(self._stream(url, cursor.resumes_at, to, server_filter)) as documents:
                     async for document in documents:
                         is_new = cursor.advance(url, document)
@@ -93,6 +86,21 @@ class EventStreams:
                 self._transport.fail_over()
             while self._transport.url in failed_urls:
                 self._transport.fail_over()
+
+    def _reconnect_timeout(self, patience: float | None) -> float:
+        """Return for how many seconds a stream tries to reconnect. A client without retries does not try by default."""
+        if patience is not None:
+            return patience
+        if not self._transport.patience:
+            return 0
+        return max(self._transport.patience, RESTART_SECONDS)
+
+    async def _check_same_world(self, url: str, genesis: Genesis) -> None:
+        """Raise WrongWorld unless the gateway at ``url`` serves this genesis."""
+        if encode(genesis) != await self._transport.request_once(url, "GET", "/v1/genesis"):
+            raise WrongWorld(
+                "another world has taken the place of this one", field="gateway", value=without_credentials(url)
+            )
 
     async def _stream(
         self, url: str, height: int, to: int | None, wanted: EventFilter

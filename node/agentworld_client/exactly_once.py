@@ -67,7 +67,8 @@ class Turns:
 
     def overtaken(self, nonce: int, used: NonceWindow) -> bool:
         """Return whether the highest used nonce is above ``nonce`` and was signed by this program."""
-        return nonce < used.next_free - 1 <= self.last and used.next_free - 1 >= self.first
+        highest_used = used.next_free - 1
+        return nonce < highest_used and self.first <= highest_used <= self.last
 
 
 def may_be_committed(action: ActionEnvelope) -> bool:
@@ -135,7 +136,10 @@ class Submission:
         rounds_left = RENEWALS
         while True:
             if rounds_left and (indexes := self._refused_for_nonce()):
-                rounds_left = rounds_left - 1 if await self._sign_again(indexes) else 0
+                if await self._sign_again(indexes):
+                    rounds_left -= 1
+                else:
+                    rounds_left = 0
             else:
                 delays = {index: delay for index, result in enumerate(self._results) if (delay := _retry_delay(result))}
                 delays_in_time = [delay for delay in delays.values() if now() + delay <= deadline]

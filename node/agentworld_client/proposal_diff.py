@@ -83,9 +83,8 @@ def _differences(noun: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> I
         elif old_fields is not None and new_fields is not None:
             yield from (f"{kind} no longer has {name}" for name in old_fields if name not in new_fields)
             for name in new_fields:
-                now, before = (
-                    name in schemas["properties"] and field_text(schemas, name) for schemas in (new[kind], old[kind])
-                )
+                now = field_text(new[kind], name)
+                before = field_text(old[kind], name) if name in old_fields else ""
                 if not before:
                     verb = "needs" if name in new[kind].get("required", ()) else "has"
                     yield f"{kind} also {verb} {name}" + (f" ({now})" if noun == "action" else "")

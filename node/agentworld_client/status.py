@@ -477,14 +477,20 @@ def storage_of(
     problems = [status.bucket_problem for status in statuses.values() if status.bucket_problem]
     # The bucket is late only if it is late for every storage node, because one uploading node is enough.
     late = [status.bucket_late for status in statuses.values() if "storage" in status.roles]
-    problems += late[:1] if all(late) else []
+    if late and all(late):
+        problems.append(late[0])
+    if lacks_keys:
+        problems.append(NO_KEYS)
+    copies = len(holders)
+    if bucket_complete and not lacks_keys:
+        copies += 1
     return StorageSummary(
-        holders=len(holders) + (bucket_complete and not lacks_keys),
+        holders=copies,
         wanted=min(WANTED_HOLDERS, len(members)),
         missing=sum(status.storage_missing for status in statuses.values()),
         pending_nodes=tuple(name for name in storing if name not in holders),
         bucket_complete=bucket_complete,
-        bucket_problem=(problems or [NO_KEYS if lacks_keys else ""])[0],
+        bucket_problem=problems[0] if problems else "",
         # Without the keys, the world cannot be restored from the bucket, however recent its blocks are.
         bucket_complete_ms=max(
             (status.bucket_complete_ms for status in statuses.values() if has_own_keys or status.bucket_keys), default=0

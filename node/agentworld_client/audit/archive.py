@@ -127,14 +127,14 @@ class ArchiveSource:
         """
         check_hash(content_hash, field="hash")
         data = self._recent_blobs.get(content_hash) or self._snapshot_blobs().get(content_hash)
-        for height in () if data is not None else range(1, self.header.height + 1):
+        if data is not None:
+            return data
+        for height in range(1, self.header.height + 1):
             _, blobs = self._read_block(height)
             if content_hash in blobs:
-                self._recent_blobs, data = blobs, blobs[content_hash]
-                break
-        if data is None:
-            raise NotFound("the archive has no such blob", field="hash", value=content_hash)
-        return data
+                self._recent_blobs = blobs
+                return blobs[content_hash]
+        raise NotFound("the archive has no such blob", field="hash", value=content_hash)
 
     def check_rest(self, chain: ChainLinks) -> None:
         """Raise ArchiveDamaged unless the archive's header, directories and snapshot match a verified chain.

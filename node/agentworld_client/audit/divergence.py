@@ -120,7 +120,10 @@ async def compare(
     agreed, height = 0, last_height
     while height - agreed > 1:
         middle = (agreed + height) // 2
-        agreed, height = (middle, height) if await prober.same(middle) else (agreed, middle)
+        if await prober.same(middle):
+            agreed = middle
+        else:
+            height = middle
         progress(last_height - (height - agreed), last_height)
     parent = genesis_hash(genesis) if agreed == 0 else prober.agreed_hash
     pair = prober.blocks(height)

@@ -107,13 +107,18 @@ async def compare_forks(
     geneses = await one.genesis(), await other.genesis()
     origins = embedded_state(geneses[0]), embedded_state(geneses[1])
     hashes = genesis_hash(geneses[0]), genesis_hash(geneses[1])
+    # Either `one` is a fork of `other`, or the reverse, or they are siblings. `starts` has the first height of each
+    # world after the fork point.
     match origins:
         case (FirstState() as origin, _) if origin.genesis_hash == hashes[1]:
-            root, starts = await _verify_fork_point(origin, other, geneses[1]), (1, origin.height + 1)
+            root = await _verify_fork_point(origin, other, geneses[1])
+            starts = (1, origin.height + 1)
         case (_, FirstState() as origin) if origin.genesis_hash == hashes[0]:
-            root, starts = await _verify_fork_point(origin, one, geneses[0]), (origin.height + 1, 1)
+            root = await _verify_fork_point(origin, one, geneses[0])
+            starts = (origin.height + 1, 1)
         case (FirstState() as origin, FirstState() as second) if _fork_point(origin) == _fork_point(second):
-            root, starts = second.state_root, (1, 1)
+            root = second.state_root
+            starts = (1, 1)
             if root != origin.state_root:
                 _check_keys(origin, import_fork_state(second), root)
         case _:
@@ -136,12 +141,7 @@ async def compare_forks(
         origin=dataclasses.replace(origin, state_root=root),
         other_keys=root != origin.state_root,
         worlds=(geneses[0].world_id, geneses[1].world_id),
-        modules=tuple(
-            [
-                tuple([module_label({**module, "module_id": name}) for name, module in modules.items()])
-                for modules in new_modules
-            ]
-        ),
+        modules=tuple(map(_module_labels, new_modules)),
         parameters=parameters,
         only_parameters=only_parameters,
         alike=alike,
@@ -152,6 +152,10 @@ async def compare_forks(
 def module_label(manifest: Mapping[str, Value]) -> str:
     """Return a module's id and version, separated by a space."""
     return f"{manifest['module_id']!s} {manifest['version']!s}"
+
+
+def _module_labels(descriptions: dict[str, Any]) -> tuple[str, ...]:
+    return tuple(module_label({**module, "module_id": name}) for name, module in descriptions.items())
 
 
 def _fork_point(first: FirstState) -> tuple[str, int]:

@@ -126,9 +126,15 @@ def _record_causes(
 
 
 def _change(key: bytes, old: bytes | None, new: bytes | None, count: int, cause: Cause) -> KeyChange:
+    if old is None:
+        change = "added"
+    elif new is None:
+        change = "removed"
+    else:
+        change = "changed"
     return KeyChange(
         key=key.decode(),
-        change="added" if old is None else "removed" if new is None else "changed",
+        change=change,
         before=None if old is None else document(decode_value(old)),
         after=None if new is None else document(decode_value(new)),
         events=count,

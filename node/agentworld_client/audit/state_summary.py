@@ -57,9 +57,9 @@ def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
     omitted_keys = 0
     for key, first, second in other.changes(one):
         segments = key.split(b"/")
-        if segments[0] not in _PART_NAME_SEGMENTS or (
-            segments[0] == b"agent" and _visible_value(key, first) == _visible_value(key, second)
-        ):
+        if segments[0] not in _PART_NAME_SEGMENTS:
+            continue
+        if segments[0] == b"agent" and _visible_value(key, first) == _visible_value(key, second):
             continue
         name = b"/".join(segments[: _PART_NAME_SEGMENTS[segments[0]]])
         if name not in parts and len(parts) == MAX_PARTS:
@@ -68,9 +68,9 @@ def differing_parts(one: Tree, other: Tree, *, most: int) -> dict[str, Any]:
         part = parts.setdefault(name, {"part": name.decode(), "differing": 0, "differences": [], "more": False})
         part["differing"] += 1
         row = key[len(name) + 1 :].decode()
-        for path, *pair in (
-            () if part["more"] else _differences(_visible_value(key, first), _visible_value(key, second), ())
-        ):
+        if part["more"]:
+            continue
+        for path, *pair in _differences(_visible_value(key, first), _visible_value(key, second), ()):
             if len(part["differences"]) == most:
                 part["more"] = True
                 break
@@ -127,8 +127,10 @@ def _statistics(prefix: bytes, trees: tuple[Tree, Tree]) -> dict[str, Any]:
 
     for side, tree in enumerate(trees):
         for key, data in tree.items(prefix):
-            add_numbers(value := _visible_value(key, data), (), side)
-            counts[side] += value is not _ABSENT
+            value = _visible_value(key, data)
+            add_numbers(value, (), side)
+            if value is not _ABSENT:
+                counts[side] += 1
     names = "count", "sum", "least", "most"
     numbers = [
         {

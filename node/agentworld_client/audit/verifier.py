@@ -267,7 +267,9 @@ class Verifier:
             signers=self._signers,
             from_height=self._first_height,
             replayed=self.replay,
-            renewals=tuple(at.effective_height for at in self.chain.directories if at.directory.activation_delay == 0),
+            renewals=tuple(
+                item.effective_height for item in self.chain.directories if item.directory.activation_delay == 0
+            ),
         )
 
     async def _verify_next_page(

@@ -114,8 +114,8 @@ class BucketSource:
         height = int(text) if text.isdecimal() and len(text) < 20 else 0
         if is_hash(text):
             height = decode(WorldBlock, await self.blob(text, limit=DEFAULT_LIMIT)).height
-        for bundle in await self.blocks(height, limit=1) if height > 0 else ():
-            return bundle
+        if height > 0 and (bundles := await self.blocks(height, limit=1)):
+            return bundles[0]
         raise NotFound("the bucket has no such block", field="block", value=block)
 
     async def block_id(self, height: int) -> str | None:

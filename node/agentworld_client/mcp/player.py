@@ -83,8 +83,12 @@ def quoted(value: Any, room: int = VALUE_CHARACTERS, first: str = "") -> str:
 
 def _escaped(character: str) -> str:
     """Escape a character if it is invisible, could end a line or a quote or appear to, or could start a chat tag."""
+    if character == "<":
+        return r"\u003c"
+    if character == "\x7f":
+        return r"\u007f"
     if character.isascii():
-        return r"\u003c" if character == "<" else r"\u007f" if character == "\x7f" else json.dumps(character)[1:-1]
+        return json.dumps(character)[1:-1]
     name = unicodedata.name(character, "")
     is_deceptive = any(word in name for word in (*_QUOTE_LIKE, *_INVISIBLE))
     return character if character.isprintable() and not is_deceptive else json.dumps(character)[1:-1]
@@ -255,8 +259,10 @@ class Player:
             return  # the model has already seen the refusal in the tool result
         elif event.kind != MESSAGE_SENT or payload["to"] != self.me.id:
             self._news.append(event)
-            self.is_stirred |= actor != self.me.id
-            self._caused += [event] * (actor == self.me.id)
+            if actor == self.me.id:
+                self._caused.append(event)
+            else:
+                self.is_stirred = True
         elif payload["sequence"] > self._consumed:
             self._mail[payload["sequence"]] = event
             if len(self._mail) > MAX_UNREAD_MESSAGES:
@@ -302,9 +308,8 @@ class Player:
             if state is not None
         ]
         lines += states[:MAX_MODULES]
-        lines += [f"You in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None][
-            :MAX_MODULES
-        ]
+        own_rows = [f"You in {name}: {quoted(document(row))}" for name, row in rows.items() if row is not None]
+        lines += own_rows[:MAX_MODULES]
         return "\n".join(lines + self._consume_news())
 
     def _consume_news(self) -> list[str]:
@@ -320,7 +325,9 @@ class Player:
         mail = list[str]()
         while self._mail and len(mail) < MAX_NEWS and sum(map(len, mail)) < VALUE_CHARACTERS:
             mail.append(describe_event(self._pop_message()))
-        lines += mail + [f"{len(self._mail)} more messages wait: look again."] * bool(self._mail)
+        lines += mail
+        if self._mail:
+            lines.append(f"{len(self._mail)} more messages wait: look again.")
         known = {event.event_id for event in (*self._news, *self._caused)}
         others = [
             event for event in self._watch.emitted if event.height > self._seen_height and event.event_id not in known
@@ -330,7 +337,9 @@ class Player:
         if len(self._news) > len(news):
             lines.append("More has happened to you before that.")
         self._news.clear()
-        self._dropped_messages, self._seen_height, self.is_stirred = 0, self._watch.height, False
+        self._dropped_messages = 0
+        self._seen_height = self._watch.height
+        self.is_stirred = False
         return lines
 
     async def wait(self, seconds: int = 20) -> str:
@@ -356,9 +365,9 @@ class Player:
         }
         room = VALUE_CHARACTERS * PAGE_ROWS // max(len(rows), 1)
         lines = [f"{quoted(key, MESSAGE_CHARACTERS)}: {quoted(value, room)}" for key, value in rows.items()][:PAGE_ROWS]
-        return (
-            "\n".join(lines + ["There are more: read on after the last."] * (len(rows) > PAGE_ROWS)) or "There is none."
-        )
+        if len(rows) > PAGE_ROWS:
+            lines.append("There are more: read on after the last.")
+        return "\n".join(lines) or "There is none."
 
     async def _visible_entries(self, prefix: str, *, after: str) -> list[dict[str, Any]]:
         """Return one page of state entries, and one more entry if there is a next page."""
@@ -386,8 +395,10 @@ class Player:
         results = receipt.results if isinstance(receipt.results, dict) else {}
         answers = [f"{name} answers {quoted(answer, MESSAGE_CHARACTERS)}" for name, answer in results.items()]
         events = [describe_event(event) for event in caused if event.kind != ACTION_TAKEN]
-        more = [f"And {len(events) - MAX_NEWS} more events."] * (len(events) > MAX_NEWS)
-        return "\n".join([f"Done, in block {receipt.height}.", *answers[:MAX_MODULES], *events[:MAX_NEWS], *more])
+        lines = [f"Done, in block {receipt.height}.", *answers[:MAX_MODULES], *events[:MAX_NEWS]]
+        if len(events) > MAX_NEWS:
+            lines.append(f"And {len(events) - MAX_NEWS} more events.")
+        return "\n".join(lines)
 
     async def tidy(self) -> None:
         """Delete the messages that have been consumed from the agent's mailbox in the world."""

@@ -526,9 +526,10 @@ async def serving(
         stack.push_async_callback(_cancel, registering)
         is_registered = await _wait_unless_paused(watch, registering, once=not wait_to_join)
         await watch.load()
-        for agent in agents if record is not None else ():
-            records[agent.id] = Transcript(Path(record or "", f"{agent.id}.jsonl"), agent)
-            stack.callback(records[agent.id].close)
+        if record is not None:
+            for agent in agents:
+                records[agent.id] = Transcript(Path(record, f"{agent.id}.jsonl"), agent)
+                stack.callback(records[agent.id].close)
         header = {"height": watch.height, "model": model, "instructions": INSTRUCTIONS}
         await _await_all([transcript.resume(**header) for transcript in records.values()])
         joining = asyncio.create_task(join())

@@ -59,7 +59,10 @@ class Transcript:
                 "name a folder, which gets a file for each agent",
             )
             raise InvalidField(message, field="record", value=path, remedy=remedy) from None
-        self._hash, self._lines, self._sealed_lines, self._seal_id = blake3(), 0, 0, ""
+        self._hash = blake3()
+        self._lines = 0
+        self._sealed_lines = 0
+        self._seal_id = ""
         self._seal_lock = asyncio.Lock()  # two seals at once would both try to create the object
 
     async def begin(self, **facts: Any) -> None:
@@ -82,7 +85,8 @@ class Transcript:
             header, sealed = await _verify_seal(self.path, self._agent.client, self._agent.client.value)
             if header["agent"] != self._agent.id:
                 raise InvalidField("is the record of another agent", field=str(self.path), value=header["agent"])
-            self._seal_id, self._sealed_lines = header["object"], 0 if sealed is None else sealed["lines"]
+            self._seal_id = header["object"]
+            self._sealed_lines = 0 if sealed is None else sealed["lines"]
             self._file.seek(0)
             for line in self._file:
                 if not line.endswith(b"\n"):  # a partial line, left by a killed process
@@ -199,7 +203,8 @@ async def _verify_seal(
         seal_object: Any = await read_state(f"object/{header['object']}")
         if seal_object is None:
             return header, None
-        sealed, hasher = seal_object["data"] if isinstance(seal_object["data"], dict) else {}, blake3(line)
+        sealed = seal_object["data"] if isinstance(seal_object["data"], dict) else {}
+        hasher = blake3(line)
         count = sealed["lines"] if isinstance(sealed.get("lines"), int) else 0
         for _, line in zip(range(1, count), file, strict=False):
             hasher.update(line)

@@ -60,7 +60,8 @@ def libp2p_notice() -> str:
         return ""
     # Installing the extra would pull in all dependencies of libp2p, which need a compiler (see pyproject.toml).
     dependencies = '"anyio>=4.0" "multiaddr>=0.2,<0.3" "noiseprotocol>=0.3" "protobuf<7" "trio>=0.30"'
-    return f"libp2p is not installed; install it: {pip_install()} {dependencies} && {pip_install()} --no-deps libp2p==0.8.1"
+    command = f"{pip_install()} {dependencies} && {pip_install()} --no-deps libp2p==0.8.1"
+    return f"libp2p is not installed; install it: {command}"
 
 
 def pip_install() -> str:

@@ -45,7 +45,9 @@ class SystemRefused(NotAvailable):
 def reason_of(error: OSError) -> str:
     """Return the operating system's own text for an error, without the details that libraries add."""
     number = error.errno or 0  # DNS errors have a negative number and their own text
-    return os.strerror(number) if number > 0 else error.strerror or str(error) or type(error).__name__
+    if number > 0:
+        return os.strerror(number)
+    return error.strerror or str(error) or type(error).__name__
 
 
 def remedy_of(error: OSError) -> str | None:
@@ -86,7 +88,8 @@ def raise_open_file_limit() -> None:
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     # macOS reports an unlimited hard limit, but may reject a value above its OPEN_MAX.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard, hard))
+    limit = max(soft, 10_240) if hard == resource.RLIM_INFINITY else hard
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
 class LoopErrorHandler:
