@@ -31,9 +31,7 @@ from agentworld_core.signing import key_id_of
 from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 
 RENEWALS = 20
-"""The maximum number of times that one submission signs actions again, if other programs keep using the nonces
-first.
-"""
+"""How many times one submission may sign actions again, if other programs keep using the nonces first."""
 
 
 SignAgain = Callable[[ActionEnvelope, NonceWindow], ActionEnvelope]

@@ -86,9 +86,7 @@ class ArchiveSource:
         return Tip(header.height, header.block_hash, header.state_root) if header.height else None
 
     async def blocks(self, start: int, *, limit: int = 64) -> tuple[BlockBundle, ...]:
-        """Return up to ``limit`` consecutive blocks from height ``start``, after checking their journals and
-        receipts.
-        """
+        """Return up to ``limit`` consecutive blocks from height ``start``, checking their journals and receipts."""
         return await asyncio.to_thread(self._read_blocks, start, limit)
 
     async def block(self, block: str | int) -> BlockBundle:

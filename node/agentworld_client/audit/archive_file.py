@@ -184,7 +184,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def file_hash(path: Path) -> str:
-    """Return the content hash of a file, without reading it into memory at once."""
+    """Return the content hash of a file, reading it in chunks."""
     hasher = ContentHasher()
     with path.open("rb") as file:
         while chunk := file.read(_READ_CHUNK_BYTES):

@@ -207,9 +207,7 @@ class WorldView:
                 self.players[name].take(event, actor)
 
     def _record_position(self, name: str, fields: dict[str, Any]) -> None:
-        """Record an agent's position from its state record or an event. Helper agents are hidden, unless they are
-        players.
-        """
+        """Store an agent's position from its record or an event. Helper agents are hidden unless they are players."""
         if "helper" in fields and name not in self.players:
             self.helpers.add(name)
         if name not in self.helpers:
@@ -231,9 +229,7 @@ class WorldView:
 
 
 class Player:
-    """One agent's view of the world: its unread messages and events, and the texts of ``look``, ``wait`` and
-    ``read``.
-    """
+    """One agent's unread messages and events, and the texts of its tools ``look``, ``wait`` and ``read``."""
 
     def __init__(self, me: ConnectedAgent, watch: WorldView):
         self.me, self._watch = me, watch
@@ -267,7 +263,7 @@ class Player:
             self._mail[payload["sequence"]] = event
             if len(self._mail) > MAX_UNREAD_MESSAGES:
                 self._dropped_messages += 1
-                # in older protocol versions, a full mailbox refuses messages
+                # In older protocol versions, a full mailbox refuses new messages, so the dropped one must be deleted.
                 self._pop_message(clear=self._watch.rules < MAILBOX_EVICTION)
 
     async def notify(self, notice: str) -> None:
@@ -378,7 +374,7 @@ class Player:
             visible += [entry for entry in entries if not self._is_hidden(entry)]
             if len(visible) > PAGE_ROWS or len(entries) < batch_size:
                 return visible[: PAGE_ROWS + 1]
-            after, batch_size = entries[-1]["key"], 256  # a study may have thousands of seals in a row
+            after, batch_size = entries[-1]["key"], 256  # a study may have thousands of consecutive seals
 
     def _is_hidden(self, entry: dict[str, Any]) -> bool:
         """Return whether a state entry is hidden from models: a helper agent, or the seal of a transcript."""

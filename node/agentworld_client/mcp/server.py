@@ -125,7 +125,7 @@ class _Toolset:
             raise ActionNotTaken("unsupported", f"there is no tool {tool}; there are {', '.join(self._declared_names)}")
         kind, schema = self.declared[name]
         arguments = self.schemas[name].decode(arguments)
-        # action payloads are validated by `act`, as for any agent
+        # Only built-in tools are validated here. The payload of an action is validated when it is submitted.
         if not kind and (reason := refusal(name, schema, arguments)):
             raise ActionNotTaken("invalid_field", reason)
         return name, arguments
@@ -205,9 +205,7 @@ class WorldServer(Server[Any]):
         }
 
     def create_initialization_options(self, *_: Any, **__: Any) -> Any:
-        """Return the initialization options, which tell clients of older MCP revisions that the tool list may
-        change.
-        """
+        """Return the initialization options, which tell older MCP clients that the tool list may change."""
         return super().create_initialization_options(NotificationOptions(tools_changed=True))
 
     def _start(self, work: Coroutine[Any, Any, None], *, group: set[asyncio.Task[None]] | None = None) -> None:

@@ -63,7 +63,7 @@ class Transcript:
         self._lines = 0
         self._sealed_lines = 0
         self._seal_id = ""
-        self._seal_lock = asyncio.Lock()  # two seals at once would both try to create the object
+        self._seal_lock = asyncio.Lock()  # two concurrent seals would both try to create the object
 
     async def begin(self, **facts: Any) -> None:
         """Start a run: write a header line with ``facts``, and seal the transcript.
