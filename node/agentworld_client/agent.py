@@ -19,7 +19,7 @@ from agentworld_client.errors import ActionNotTaken, GatewayError, GatewayUnreac
 from agentworld_client.events import Event, EventFilter
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent, submit_all
-from agentworld_client.transport import SHORTEST_PAUSE
+from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, Unauthorized
@@ -272,4 +272,4 @@ async def commit(client: GatewayClient, action: ActionEnvelope) -> dict[str, Any
             raise ActionNotTaken(refused["code"], refused["message"], remedy=refused.get("remedy"))
         if now() > deadline:
             raise OutcomeUnknown("is not committed yet" if refused is None else refused["message"], action=action)
-        await asyncio.sleep(SHORTEST_PAUSE)
+        await asyncio.sleep(MIN_BACKOFF_SECONDS)

@@ -24,7 +24,7 @@ from agentworld_client.errors import (
     without_credentials,
 )
 from agentworld_client.events import EVERYTHING, EventFilter
-from agentworld_client.transport import LONGEST_PAUSE, SHORTEST_PAUSE, HttpTransport, log, read_body
+from agentworld_client.transport import MAX_BACKOFF_SECONDS, MIN_BACKOFF_SECONDS, HttpTransport, log, read_body
 from agentworld_core.backoff import Backoff
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, NotAvailable, WrongWorld
@@ -56,7 +56,7 @@ class EventStreams:
         reconnect_timeout = self._reconnect_timeout(patience)
         # The longer timeout applies only after the first item, so that a wrong address fails quickly.
         timeout = self._transport.patience
-        backoff = Backoff(initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
+        backoff = Backoff(initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
         failed_urls: set[str] = set()
         while to is None or first <= to:
             url = self._transport.url  # a concurrent request may fail over in the meantime

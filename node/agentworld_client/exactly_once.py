@@ -23,14 +23,14 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable, retry_after_ms
-from agentworld_client.transport import SHORTEST_PAUSE
+from agentworld_client.transport import MIN_BACKOFF_SECONDS
 from agentworld_core.codec import Value
 from agentworld_core.errors import AgentWorldError, NonceUsed, ReceiptPruned
 from agentworld_core.messages import ActionEnvelope
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.state import ORDERED_NONCES, NonceWindow, RulesRecord
 
-RENEWALS = 20
+MAX_SIGNING_ROUNDS = 20
 """How many times one submission may sign actions again, if other programs keep using the nonces first."""
 
 
@@ -50,18 +50,18 @@ class Turns:
 
     def __init__(self, nonce: int) -> None:
         self.first = self.last = nonce
-        self._here: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
+        self._loop_and_semaphore: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the state for pickling, without the semaphore: a copy limits its own submissions."""
-        return {**vars(self), "_here": None}
+        return {**vars(self), "_loop_and_semaphore": None}
 
     def here(self) -> asyncio.Semaphore:
         """Return the semaphore that a submission holds while it is in flight. Each event loop gets a new one."""
         loop = asyncio.get_running_loop()
-        if self._here is None or self._here[0] is not loop:
-            self._here = loop, asyncio.Semaphore(self.AT_ONCE)
-        return self._here[1]
+        if self._loop_and_semaphore is None or self._loop_and_semaphore[0] is not loop:
+            self._loop_and_semaphore = loop, asyncio.Semaphore(self.AT_ONCE)
+        return self._loop_and_semaphore[1]
 
     def overtaken(self, nonce: int, used: NonceWindow) -> bool:
         """Return whether the highest used nonce is above ``nonce`` and was signed by this program."""
@@ -85,7 +85,7 @@ def _nonce_is_taken_by_another(action: ActionEnvelope, result: dict[str, Any]) -
     return code == NonceUsed.code or (code == ReceiptPruned.code and not may_be_committed(action))
 
 
-def remember(action: ActionEnvelope, sign_again: SignAgain) -> ActionEnvelope:
+def allow_signing_again(action: ActionEnvelope, sign_again: SignAgain) -> ActionEnvelope:
     """Attach the function that signs an action again if its nonce is spent, and return the action.
 
     A copy of the action does not inherit the function.
@@ -94,7 +94,7 @@ def remember(action: ActionEnvelope, sign_again: SignAgain) -> ActionEnvelope:
     return action
 
 
-def newest(action: ActionEnvelope) -> ActionEnvelope:
+def latest_version(action: ActionEnvelope) -> ActionEnvelope:
     """Return the latest replacement of an action that was signed again, or else the action itself."""
     while isinstance(successor := getattr(action, "_renewal", None), ActionEnvelope):
         action = successor
@@ -116,7 +116,7 @@ class Submission:
         post: Callable[[Sequence[ActionEnvelope], bool], Awaitable[list[dict[str, Any]]]],
         read: Callable[[str], Awaitable[Value]],
     ):
-        self._actions = [newest(action) for action in actions]
+        self._actions = [latest_version(action) for action in actions]
         self._wait = wait
         self._post = post
         self._read = read
@@ -131,7 +131,7 @@ class Submission:
         now = asyncio.get_running_loop().time
         self._results = await self._post(self._actions, self._wait)
         deadline = now() + patience
-        rounds_left = RENEWALS
+        rounds_left = MAX_SIGNING_ROUNDS
         while True:
             if rounds_left and (indexes := self._refused_for_nonce()):
                 if await self._sign_again(indexes):
@@ -163,7 +163,7 @@ class Submission:
         except (GatewayError, GatewayUnreachable) as error:
             if len(actions) == len(self._results):
                 raise
-            results = unanswered(actions, error)
+            results = error_results(actions, error)
         for index, result in zip(indexes, results, strict=True):
             self._results[index] = result
 
@@ -205,14 +205,14 @@ class Submission:
                 object.__delattr__(action, "_renewal")  # the refusal is final
                 continue
             sign_again: SignAgain = getattr(action, "_renewal")  # noqa: B009 - not a field of the message
-            self._actions[index] = remember(sign_again(action, used[key]), sign_again)
+            self._actions[index] = allow_signing_again(sign_again(action, used[key]), sign_again)
             object.__setattr__(action, "_renewal", self._actions[index])
         if is_undecided:
-            await asyncio.sleep(SHORTEST_PAUSE)
+            await asyncio.sleep(MIN_BACKOFF_SECONDS)
         return True
 
 
-def unanswered(actions: Sequence[ActionEnvelope], error: AgentWorldError) -> list[dict[str, Any]]:
+def error_results(actions: Sequence[ActionEnvelope], error: AgentWorldError) -> list[dict[str, Any]]:
     """Return an error result for each action of a failed request. The actions may still have been delivered."""
     return [{"action_id": action.action_id, "error": error.as_dict()} for action in actions]
 
@@ -227,4 +227,4 @@ def _retry_delay(result: Mapping[str, Any]) -> float:
     """Return the seconds to wait before resending an action, or 0 if it was accepted or permanently refused."""
     error = result.get("error")
     milliseconds = retry_after_ms(error) if isinstance(error, dict) else 0
-    return max(milliseconds / 1000, SHORTEST_PAUSE) if milliseconds else 0.0
+    return max(milliseconds / 1000, MIN_BACKOFF_SECONDS) if milliseconds else 0.0

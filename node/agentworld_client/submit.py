@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from agentworld_client.errors import GatewayError, GatewayUnreachable
-from agentworld_client.exactly_once import Turns, remember, unanswered
+from agentworld_client.exactly_once import Turns, allow_signing_again, error_results
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import Value, encode
 from agentworld_core.messages import ActionEnvelope
@@ -69,7 +69,7 @@ class Agent:
             nonce=0,
             timestamp_ms=self._clock() // 1_000_000,
         )
-        return remember(self._sign(action), self.sign_again)
+        return allow_signing_again(self._sign(action), self.sign_again)
 
     def _sign(self, action: ActionEnvelope) -> ActionEnvelope:
         """Return a signed copy of an action with the next nonce."""
@@ -107,7 +107,7 @@ async def submit_all(
         except (GatewayError, GatewayUnreachable) as error:
             if not receipts:
                 raise
-            return receipts + unanswered(actions[len(receipts) :], error)
+            return receipts + error_results(actions[len(receipts) :], error)
     return receipts
 
 

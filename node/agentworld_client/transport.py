@@ -39,8 +39,8 @@ CBOR = "application/cbor"
 ACCEPT_CBOR = {"Accept": CBOR}
 MAX_ANSWER_BYTES = 32 * 1024 * 1024
 _MAX_UNSTREAMED_BODY_BYTES = 512 * 1024
-SHORTEST_PAUSE = 0.1
-LONGEST_PAUSE = 2.0
+MIN_BACKOFF_SECONDS = 0.1
+MAX_BACKOFF_SECONDS = 2.0
 _WARN_AT_BACKOFF_SECONDS = 0.5
 """The user is warned of an unreachable gateway once the backoff has grown to this many seconds."""
 # The warning that the world is paused is repeated only after this many seconds without a "paused" response.
@@ -116,7 +116,7 @@ class HttpTransport:
                         log.warning("the world is paused; actions wait until it goes on")
                     self._paused_at = now
                     failures = 1
-                delay = backoff_delay(failures, initial=SHORTEST_PAUSE, maximum=LONGEST_PAUSE)
+                delay = backoff_delay(failures, initial=MIN_BACKOFF_SECONDS, maximum=MAX_BACKOFF_SECONDS)
                 wait_seconds = max(delay * self._jitter.uniform(0.5, 1.0), error.retry_after_ms / 1000)
                 if not error.retryable or now + wait_seconds > max(deadline, self._paused_at + self.patience):
                     raise

@@ -139,7 +139,7 @@ async def test_what_later_actions_of_the_agent_have_overtaken_does_not_follow_th
 
 
 async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() -> None:
-    wanted = exactly_once.remember(
+    wanted = exactly_once.allow_signing_again(
         action("ada", "agent.move", {"to": [1, 1]}, NOW),
         lambda _one, used: action("ada", "agent.move", {"to": [1, 1]}, used.next_free),
     )
@@ -149,7 +149,7 @@ async def test_who_signs_without_an_agent_of_ours_may_say_how_to_sign_again() ->
 
 
 async def test_an_action_whose_nonce_is_contested_is_not_taken_for_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(exactly_once, "RENEWALS", 1)
+    monkeypatch.setattr(exactly_once, "MAX_SIGNING_ROUNDS", 1)
     contested = {"error": NonceContested(NOW, waiting="a" * 64).as_dict()}
     world, wanted = World(NonceWindow(0)), agent().act("agent.move", {"to": [1, 1]})
     monkeypatch.setattr(world, "take", lambda _: contested)

@@ -18,7 +18,7 @@ from agentworld_client.agent import ConnectedAgent
 from agentworld_client.agent_keys import kept
 from agentworld_client.description import actions_of, example, field_text, module_refusal, payloads_of
 from agentworld_client.errors import ActionNotTaken, GatewayUnreachable
-from agentworld_client.exactly_once import newest
+from agentworld_client.exactly_once import latest_version
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_client.submit import Agent, submit_all
@@ -256,7 +256,7 @@ def _retry_advice(actions: list[ActionEnvelope]) -> str:
 
     If the client has re-signed them under new nonces, a retry is not safe, so the advice is to look up the receipt.
     """
-    resigned_ids = [newest(action).action_id for action in actions if newest(action) is not action]
+    resigned_ids = [latest_version(action).action_id for action in actions if latest_version(action) is not action]
     if resigned_ids:
         return f"see what became of them with `agentworld inspect receipt {resigned_ids[-1]}`"
     return f"run the same command with --nonce {actions[0].nonce} to send them again; what was taken counts once"
