@@ -1,16 +1,21 @@
-"""Entry points of the commands ``agentworld`` and ``kubectl agentworld``."""
+"""The command-line programs ``agentworld`` and ``kubectl agentworld``.
+
+This module has their entry points. ``app`` builds the root command, ``registry`` lists the commands, and ``commands``
+has one module for each. The plugin's commands are in ``kubectl_commands``. The other modules are shared helpers, which
+never import from ``commands``.
+"""
 
 import os
 import sys
 
 
 def main(name: str = "agentworld") -> None:
-    """Runs the command line of a name, or says what to install where only the base package is."""
+    """Run the program ``name``, or print which packages to install if its dependencies are missing."""
     try:
         _main(name)
     except KeyboardInterrupt:
-        sys.exit(130)  # before any command could begin
-    except ImportError as error:  # before a command could begin, and with it the guard that prints errors
+        sys.exit(130)  # Interrupted before a command started.
+    except ImportError as error:  # Raised before the commands' error handler was installed.
         from agentworld_node.util.interpreter import explain_import_error
 
         if (explained := explain_import_error(error)) is None:
@@ -18,36 +23,37 @@ def main(name: str = "agentworld") -> None:
         sys.exit(f"error ({explained.code}) {explained}")
     except SystemExit as end:
         if "obstore" in sys.modules and isinstance(end.code, int):
-            # A thread of this library that meets the end of the interpreter aborts the process.
+            # A thread of obstore aborts the process if it runs during interpreter shutdown, so we skip the shutdown.
             sys.stdout.flush()
             os._exit(end.code)
         raise
 
 
 def kubectl_plugin() -> None:
-    """Runs ``kubectl agentworld``."""
+    """Run ``kubectl agentworld``."""
     main("kubectl agentworld")
 
 
 def _main(name: str) -> None:
-    # All imports stand here, so that Ctrl-C while they run shows no traceback either.
+    # The imports are inside this function, so that ``main`` also handles Ctrl-C during them without a traceback.
     import gc
     import io
     import signal
 
     from agentworld_client.util.extras import need_extra
 
-    # What is imported stays: looking for garbage in it every 700 objects takes a tenth of the time.
+    # Imported objects live until exit. With the default threshold of 700, scanning them takes a tenth of the run time.
     gc.set_threshold(30_000)
     if os.getpid() == 1:
-        # The kernel drops signals for the first process of a container that have no handler. A node sets a better one.
+        # The kernel ignores signals to PID 1 (as in a container) that have no handler. A node later installs its own
+        # handler for a clean shutdown.
         signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
-    # Python has no stream where the shell has closed it, as in `agentworld up >&-`.
-    sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - until the end
+    # A stream is None if the shell has closed it, as in `agentworld up >&-`.
+    sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - open until exit
     sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # What a terminal cannot show is no reason to end.
+            # Escape characters that the terminal's encoding lacks, instead of failing.
             stream.reconfigure(errors="backslashreplace")
     need_extra("node", "typer", "rich", "wasmtime")
     if name == "agentworld" and sys.argv[1:2] == ["node"]:

@@ -19,13 +19,14 @@ from agentworld_node.keyring import KeyFolder
 from agentworld_node.supervisor.status import ANSWERING
 
 POD_KEYS = Path("/etc/agentworld/keys")
-"""Where the pod of a validator has its keys."""
+"""The directory in which a validator's pod mounts its keys."""
 
 
 async def validator_urls(node: str | None, gateway: str, *, silent: bool = False) -> list[str]:
-    """Returns the addresses of the named node, or of the validators of a world that runs here, or else the gateway.
+    """Return the URLs of the validators that a command applies to.
 
-    Those that do not answer are left out unless ``silent`` ones count too.
+    This is the URL of ``node`` if it is set, else those of the validators of the local world behind ``gateway``, else
+    ``gateway`` itself. Unresponsive validators are omitted unless ``include_unresponsive`` is set.
     """
     if node is not None:
         return [await node_url(node)]
@@ -35,6 +36,7 @@ async def validator_urls(node: str | None, gateway: str, *, silent: bool = False
 
 
 async def fetch_validator_status(url: str) -> NodeStatus:
+    """Return the status of the node at ``url``, or raise NotFound if it is not a validator."""
     async with GatewayClient(url) as client:
         said = NodeStatus.from_json(await client.status())
         if "validator" not in said.roles:
@@ -47,7 +49,11 @@ async def fetch_validator_status(url: str) -> NodeStatus:
 async def send_alerts_command(
     url: str, key: Path | None, *, action: int, letters: tuple[int, ...] = ()
 ) -> dict[str, Any]:
-    """Has a node do something with its alerts, by a command that is signed with its own key."""
+    """Send an alerts command (test, replay or drop) to a validator, and return its response.
+
+    The command is signed with the validator's own key, which is read from ``key`` or found on this machine. ``letters``
+    are the numbers of the dead letters that it applies to.
+    """
     said = await fetch_validator_status(url)
     async with GatewayClient(url) as client:
         signer = _signer(said.node_id, await client.directory(), key)
@@ -67,6 +73,7 @@ async def send_alerts_command(
 
 
 def _signer(node_id: str, directory: Directory, key: Path | None) -> Ed25519Signer:
+    """Return a signing key of a validator: from the file ``key``, a local world, or the validator's pod."""
     if key is not None:
         return key_files.load(key)
     member = find_member(directory, node_id)

@@ -1,10 +1,16 @@
-"""Root of the command line: common options, errors and exit codes.
+"""The root command of ``agentworld``, the ``command`` decorator, and the mapping of errors to exit codes.
 
-Every command pays for what is imported here, so this module imports nothing heavy, and that of a command only when the
-command is run.
+Every invocation imports this module, so it imports nothing heavy. The module of a command is imported only when that
+command runs.
 
-Exit codes: 0 done, 1 refused or failed (the message says why), 2 wrong usage, 3 no answer or too late (the outcome may
-be unknown), 4 verification failed, 130 interrupted.
+Exit codes:
+
+- 0: success
+- 1: refused or failed; the message gives the reason
+- 2: usage error
+- 3: no response or a timeout; the outcome may be unknown
+- 4: verification failed
+- 130: interrupted
 """
 
 from __future__ import annotations
@@ -39,18 +45,18 @@ _EPILOG = (
 
 
 class Command(TyperCommand):
-    """A command whose help says what is to be typed: no types of the program, and of several names of an option one.
+    """A command whose help shows placeholders instead of Python types, and only the first long name of each option.
 
-    The others are those that an option had before, and stay accepted.
+    The other long names are from earlier releases, and are still accepted.
     """
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        """Returns the words behind the name, in brackets those that may be left out."""
+        """Return the parts of the usage line after the command name, with optional arguments in brackets."""
         words = [param for param in self.get_params(ctx) if param.param_type_name == "argument"]
         return ["[OPTIONS]", *(f"{word.metavar}" if word.required else f"[{word.metavar}]" for word in words)]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """Writes a row for each argument and option."""
+        """Write the help sections for arguments and options, omitting the legacy names of options."""
         rows: dict[str, list[tuple[str, str]]] = {"argument": [], "option": []}
         for param in self.get_params(ctx):
             if (row := param.get_help_record(ctx)) is not None:
@@ -66,10 +72,13 @@ class Command(TyperCommand):
 
 
 class Group(TyperGroup):
-    """Commands that are listed with whole sentences, however narrow the terminal."""
+    """A command group that lists its commands with untruncated summaries, however narrow the terminal is."""
 
     def invoke(self, ctx: Any) -> Any:
-        """Run a command. A usage error quotes the misplaced word, which may be a link with its secret."""
+        """Run a subcommand, and redact URLs in usage errors.
+
+        A usage error quotes the offending argument, which may be a share link that contains a secret.
+        """
         try:
             return super().invoke(ctx)
         except Exception as error:
@@ -79,14 +88,17 @@ class Group(TyperGroup):
             raise
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """Writes a row for each command."""
+        """Write the help section that lists the subcommands."""
         listed = [(name, self.get_command(ctx, name)) for name in self.list_commands(ctx)]
         with formatter.section("Commands"):
             formatter.write_dl([(name, command.get_short_help_str(1000)) for name, command in listed if command])
 
 
 class Commands(Group):
-    """All commands by their names; the module of one is imported when it is run, not to list or complete it."""
+    """The root group, which imports the module of a command only when that command runs.
+
+    For help and shell completion, each command is represented by a stub with the summary from the registry.
+    """
 
     def __init__(self, *, commands: Any = None, **settings: Any):
         listed = {
@@ -95,7 +107,7 @@ class Commands(Group):
         super().__init__(commands={**listed, **(commands or {})}, **settings)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Puts the real command in the place of its entry in the list."""
+        """Import the module of the requested command, and replace its stub with the real command."""
         name = args[0]
         if name in MODULES:
             try:
@@ -106,7 +118,7 @@ class Commands(Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002 - the list is always the same
-        """Writes the commands under what they are for."""
+        """Write the list of commands, grouped by the sections of the registry."""
         width = max(map(len, MODULES))
         for title, section in SECTIONS.items():
             with formatter.section(title):
@@ -119,7 +131,7 @@ app = typer.Typer(
     epilog=_EPILOG,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    rich_markup_mode=None,  # rich is slow to import, and its frames break what is copied from them
+    rich_markup_mode=None,  # rich is slow to import, and its boxes get in the way of copying text.
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
 )
 
@@ -127,7 +139,7 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 def command_group(name: str, summary: str, *, within: typer.Typer = app) -> typer.Typer:
-    """Returns a new group, to register commands in."""
+    """Create a group of subcommands named ``name`` inside the group ``within``."""
     group = typer.Typer(cls=Group, help=summary, no_args_is_help=True)
     within.add_typer(group, name=name)
     return group
@@ -135,7 +147,9 @@ def command_group(name: str, summary: str, *, within: typer.Typer = app) -> type
 
 @dataclass(frozen=True)
 class Answer:
-    """Result of a command: the document for programs, what prints it for people, and the exit code."""
+    """The result of a command: a ``document`` for JSON output, a ``show`` function for text output, and an exit
+    code.
+    """
 
     document: Any
     show: Callable[[], object]
@@ -143,10 +157,11 @@ class Answer:
 
 
 def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function], _Function]:
-    """Registers a function or a coroutine as a command: it runs, its Answer is printed, the exit code follows.
+    """Return a decorator that registers a function or coroutine function as a command of ``group``.
 
-    Every such command has --output; one that prints while it runs takes it as a parameter, and returns None. An error
-    of ours is printed as one sentence, or as JSON.
+    The command gets an ``--output`` option. The function returns an Answer, which is printed in that format and sets
+    the exit code. A function that prints while it runs declares an ``output`` parameter itself, and may return None. An
+    AgentWorldError is printed as one line or as JSON, and mapped to an exit code.
     """
 
     def register(function: _Function) -> _Function:
@@ -176,13 +191,14 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
 
         for parameter in signature.parameters.values():
             _name_value(parameter)
-        # Keywords only, because typer passes them so, and a parameter without a default may follow one that has some.
+        # Make all parameters keyword-only. typer passes keywords anyway, and a required parameter may then follow an
+        # optional one.
         keyword = inspect.Parameter.KEYWORD_ONLY
         parameters = {key: item.replace(kind=keyword) for key, item in signature.parameters.items()}
         shared = inspect.Parameter("output", keyword, default=Output.table, annotation=OutputOption)
         parameters.setdefault("output", shared)
         run.__signature__ = signature.replace(parameters=list(parameters.values()))  # type: ignore[attr-defined]
-        # typer reads the annotations too, and they must be those of the signature it is shown.
+        # typer also reads the annotations, so they must match the new signature.
         run.__annotations__ = {key: item.annotation for key, item in parameters.items()}
         del run.__wrapped__
         group.command(name, cls=Command)(run)
@@ -192,8 +208,11 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
 
 
 def _name_value(parameter: inspect.Parameter) -> None:
-    """Names what is to be typed for a parameter, unless that has been done: its type would say nothing to people."""
-    value, *about = get_args(parameter.annotation) or (None,)  # for the context of a command
+    """Set the help placeholder of a parameter to NUMBER or its uppercase name, unless it already has one.
+
+    typer's default is the Python type, which means little to users. Flags and choices are left alone.
+    """
+    value, *about = get_args(parameter.annotation) or (None,)  # The typer.Context parameter has no Annotated metadata.
     types = get_args(value) or (value,)
     is_choice = any(isinstance(kind, type) and issubclass(kind, bool | Enum) for kind in types)
     if about and about[0].metavar is None and not is_choice:
@@ -212,7 +231,7 @@ def root(
         bool, typer.Option("--version", is_eager=True, callback=_show_version, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Deterministic, replayable worlds for agents: run them, act in them, verify them."""
+    """Run, act in and verify deterministic, replayable worlds for agents."""
 
 
 def _print_failure(error: AgentWorldError, output: Output) -> None:
@@ -234,7 +253,7 @@ def _exit_code(error: AgentWorldError) -> int:
 
 
 def main(program: typer.Typer | None = None) -> None:
-    """Runs a command line, or this one."""
+    """Run ``program`` (default: ``agentworld``) with the arguments of this process."""
     if sys.argv[1:] == ["version"]:
         # Fast path: typer would take longer to parse the command line than the command takes to run.
         number = checked_version()

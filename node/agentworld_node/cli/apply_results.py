@@ -14,6 +14,8 @@ from agentworld_node.supervisor.desired import Outcome
 
 
 def applied_answer(outcomes: Sequence[Outcome], notices: Sequence[str], *, dry_run: bool, then: str = "") -> Answer:
+    """Return a command result that lists the outcome for each applied object, followed by ``closing_line``."""
+
     def for_people() -> None:
         print_applied(outcomes, notices, " (dry run)" if dry_run else "")
         if then:
@@ -24,6 +26,7 @@ def applied_answer(outcomes: Sequence[Outcome], notices: Sequence[str], *, dry_r
 
 
 def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], remark: str = "") -> None:
+    """Print ``notices`` on standard error, and then one line for each outcome, such as ``world/aurora created``."""
     for notice in notices:
         errors.print(f"[yellow]note[/] {escape(notice)}")
     for outcome in outcomes:

@@ -38,7 +38,7 @@ _REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey wi
 
 @dataclass(frozen=True, kw_only=True)
 class LostWorld:
-    """A world in an open bucket, what is to be made of it, and what a person has given."""
+    """A pending restore: the open bucket, the restore plan, and the manifests and credentials that the user gave."""
 
     source: BucketSource
     plan: Plan
@@ -48,7 +48,10 @@ class LostWorld:
     genesis_hash: str | None
 
     async def manifests(self, *, keys: Path | None, new_keys: bool) -> list[dict[str, Any]]:
-        """Returns what a cluster needs to go on with the world."""
+        """Verify the blocks in the bucket, and return the manifests that resume the world in a Kubernetes cluster.
+
+        Secrets that the user gave replace generated Secrets of the same name.
+        """
         if self.place.secret_ref is None:
             raise InvalidField("has no key for the cluster", field="--file", remedy=_REMEDY)
         with progress_bar("verifying") as advance:
@@ -67,7 +70,7 @@ class LostWorld:
         return [*given, *(item for item in made if item["kind"] != "Secret" or item["metadata"]["name"] not in own)]
 
     async def into(self, folder: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
-        """Makes the folder of a world on this machine."""
+        """Verify and replay the blocks in the bucket, and create the world in a directory on this machine."""
         named = self.plan.world.spec.storage.object_store
         own = {entry.file_name: self.credentials[entry.key] for entry in (named.secrets if named else ())}
         with progress_bar("restoring") as advance:
@@ -96,7 +99,7 @@ async def lost_world(
     region: str,
     genesis_hash: str | None,
 ) -> AsyncIterator[LostWorld]:
-    """Yields the world in a bucket; the arguments are the options of the commands."""
+    """Open a world's bucket, plan its restore, and yield the job. The parameters are the options of ``restore``."""
     documents = documents_in(filename or [])
     opener = None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
     async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, place):
@@ -117,7 +120,12 @@ async def lost_world(
 async def open_bucket(
     bucket: str | None, documents: Sequence[tuple[str, object]], *, region: str, genesis_hash: str | None
 ) -> AsyncIterator[tuple[BucketSource, ObjectStoreSpec]]:
-    """Yields the blocks of a world in a bucket, and where that is; its key is in a Secret among these manifests."""
+    """Open a world's bucket, and yield it as a source of blocks together with its object store settings.
+
+    The location is the URL ``bucket``, or else comes from the World in ``documents``. The credentials come from a
+    Secret in ``documents`` or from the environment. Without ``genesis_hash``, a warning asks the user to check the
+    genesis.
+    """
     store, world_id = _place(bucket, region) if bucket else _named(documents)
     secret, credentials = _credentials(documents)
     with open_store(store, lambda entry: credentials[entry.key], world_id) as objects:
@@ -132,7 +140,9 @@ async def open_bucket(
 
 
 async def _tell_of_growth(source: BucketSource, found: Plan) -> None:
-    """Warns on standard error when the bucket has got blocks meanwhile."""
+    """Warn if the bucket received new blocks during the restore, which means that the original world is still
+    running.
+    """
     newest = await source.tip()
     if newest is not None and newest.height > found.copy.height and not found.copy.is_past:
         _warn(
@@ -146,7 +156,10 @@ def _warn(says: str) -> None:
 
 
 def _place(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
-    """Returns the bucket that a URL names, as typed or as browsers copy it, and the id of the world."""
+    """Parse an ``s3://`` or HTTP(S) bucket URL into the object store settings and the world ID.
+
+    The path may be percent-encoded, as when it is copied from a browser.
+    """
     parts = urlsplit(url)
     path = [unquote(part) for part in parts.path.split("/") if part]
     if parts.scheme == "s3":
@@ -167,7 +180,7 @@ def _place(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
 
 
 def _named(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, str]:
-    """Returns the bucket of the World among manifests, and its id."""
+    """Return the object store settings and world ID of the World in ``documents``, or raise InvalidField."""
     for _, document in documents:
         if isinstance(document, dict) and document.get("kind") == "World":
             world = parse_manifest(document)
@@ -178,10 +191,11 @@ def _named(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, st
 
 
 def _credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
-    """Returns the first Secret that has a key of the bucket, by name and with its entries.
+    """Return the name and entries of the first Secret in ``documents`` that contains bucket credentials.
 
-    Without one the variables that programs for S3 read count, and there is no name. Keys that expire do not: the world
-    goes on with them.
+    Without such a Secret, return an empty name and the values of the standard AWS environment variables. Temporary
+    credentials (with a session token) are not accepted, because the restored world keeps using them. Raises
+    InvalidField if there are no credentials.
     """
     for _, document in documents:
         entries = secret_entries(document)

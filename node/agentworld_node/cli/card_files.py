@@ -17,13 +17,14 @@ MAX_CARD_BYTES = 1024 * 1024
 
 
 def given_card(given: str) -> Card:
-    """Returns the card in a file, or the one that was pasted."""
+    """Parse a CARD argument, which is either the path of a card file or the pasted text of a card."""
     if CARD in given.lower() and len(given) > 255:
         return read_card(given, field="CARD")
     return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
 
 
 def write_card(made: Card) -> Path:
+    """Write a card to ``<party>.card`` in the current directory, and return the path."""
     file = Path(f"{made.party}.card")
     try:
         write_atomically(file, f"{made.text()}\n".encode())

@@ -1,4 +1,4 @@
-"""Completion of ``submit`` in a shell: the kinds of actions of the running world, and their fields."""
+"""Shell completion for ``agentworld submit``: the action kinds of the running world, and their fields."""
 
 from __future__ import annotations
 
@@ -19,13 +19,16 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY
 
 _SECONDS = 2.0
 _WORD, _OTHERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
-"""What a world says goes through the ``eval`` of a shell, so only plain characters are passed on."""
+"""Completions come from the world and pass through the shell's ``eval``, so only harmless characters are allowed."""
 
 
 def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
-    """Returns the words that may come next, each with a sentence."""
+    """Return the completions of the word ``incomplete``, each with a description.
+
+    After an action kind, these are its ``NAME=VALUE`` fields. Otherwise they are action kinds.
+    """
     said, begun = context.params, incomplete
-    if "COMP_CWORD" in os.environ:  # bash cuts words at : and =, and replaces only the last part
+    if "COMP_CWORD" in os.environ:  # bash splits words at ":" and "=", and replaces only the last part.
         *whole, begun = _bash_words()
         said = context.command.make_context("submit", whole[2:], resilient_parsing=True).params
     schemas = asyncio.run(_schemas(said.get("gateway") or DEFAULT_GATEWAY))
@@ -37,7 +40,8 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
         found = _field_candidates(schemas[words[at]], words[at + 1 :])
     found = [(word.removeprefix(cut), says) for word, says in found if word.startswith(begun) and word != begun]
     if len(found) == 1 and found[0][0].endswith("="):
-        found.append((f"{found[0][0]}...", found[0][1]))  # behind a word that is alone, a shell would put a space
+        # With a single candidate, the shell would append a space after the "=".
+        found.append((f"{found[0][0]}...", found[0][1]))
     if not found and not cut:
         found = [(kind, one.get("description", "")) for kind, one in schemas.items()]
     return [(word, _OTHERS.sub("", says)) for word, says in found if _WORD.fullmatch(word)]
@@ -62,13 +66,13 @@ def _field_candidates(payload_schema: Mapping[str, Any], assignments: Sequence[s
 
 
 def _values(schema: Mapping[str, Any]) -> list[str]:
-    """Returns the choices of a field, or else one that is empty."""
+    """Return the possible values of an enum or boolean field as text, or one empty string for any other field."""
     choices = schema.get("enum") or ([True, False] if schema.get("type") == "boolean" else [""])
     return [one if isinstance(one, str) else json.dumps(one) for one in choices]
 
 
 async def _schemas(gateway: str) -> Mapping[str, Any]:
-    """Returns the actions of the world, or those of every world where none answers at once."""
+    """Return the payload schemas of the world's actions, or of the built-in actions if the gateway fails or is slow."""
     try:
         async with asyncio.timeout(_SECONDS), GatewayClient(gateway, patience=0) as client:
             return actions_of(await client.description())

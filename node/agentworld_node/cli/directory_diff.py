@@ -8,7 +8,10 @@ from agentworld_core.messages import Directory
 
 
 def diff_directories(one: Directory | None, other: Directory) -> list[dict[str, str | None]]:
-    """Returns what differs between two directories, fact by fact; all of the other one where there is none."""
+    """Return the properties that differ between two membership directories, each with its old and new value.
+
+    If ``old`` is None, all properties of ``new`` are returned.
+    """
     before = {} if one is None else _contents(one)
     after = _contents(other)
     return [
@@ -19,7 +22,7 @@ def diff_directories(one: Directory | None, other: Directory) -> list[dict[str, 
 
 
 def _contents(directory: Directory) -> dict[str, str]:
-    """Returns what a directory says, by the name of each fact."""
+    """Flatten a membership directory into a map from property labels to their values as text."""
     found = {
         "fault model": directory.fault_model,
         "governance threshold": str(directory.governance_threshold),

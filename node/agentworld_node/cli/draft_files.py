@@ -25,14 +25,14 @@ ONE_GENESIS = "All parties must use exactly this genesis. A copy that other part
 
 
 def write_draft(path: Path, draft: Draft) -> Draft:
-    """Write a document to a file, and return the document that the file then holds.
+    """Write a draft to a file, and return the draft that the file then contains.
 
-    If the file holds a complete copy of the same genesis, it stays unchanged. Others may have completed that copy while
-    this signer was reading the prompt, and parties may be using its hash already.
+    If the file contains a complete copy of the same genesis, it is left unchanged. Other signers may have completed
+    that copy while this user was reading the prompt, and parties may already be using its hash.
     """
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
-        # There the home of a world writes too.
+        # The supervisor also writes to a world's directory of unsigned documents, so we take its lock there.
         with locked(path.parent) if path.absolute().parent.name == UNSIGNED else contextlib.nullcontext():
             stored = _stored_draft(path) if isinstance(draft.document, Genesis) else None
             if stored is not None and stored.is_final and same_document(stored, draft):
@@ -44,7 +44,7 @@ def write_draft(path: Path, draft: Draft) -> Draft:
 
 
 def _stored_draft(path: Path) -> Draft | None:
-    """Return the document in a file that is about to be overwritten, or None if it does not hold one."""
+    """Return the draft in a file, or None if the file is missing or does not contain one."""
     try:
         return read_draft(path.read_bytes(), file=str(path))
     except (FileNotFoundError, InvalidField):
@@ -52,13 +52,17 @@ def _stored_draft(path: Path) -> Draft | None:
 
 
 def prepared(draft: Draft, out: Path | None) -> Answer:
-    """Writes a document that is to be signed, and returns what to do with it."""
+    """Write a new draft to ``out`` (default: a name derived from the draft), and return the command's result."""
     path = out or Path(draft.file_name)
     write_draft(path, draft)
     return draft_answer(draft, path, "prepared")
 
 
 def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> Answer:
+    """Return a command result that describes a draft, its missing signatures and the next step.
+
+    ``state`` is the step that has just happened: prepared, signed, merged, waiting, offered or submitted.
+    """
     missing = draft.missing()
     then = "" if state == "submitted" else _next(draft, path, state)
     facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
@@ -77,7 +81,7 @@ def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> An
 
 
 def _next(draft: Draft, path: Path, state: str) -> str:
-    """Returns what is to be done with a document that has not been submitted, for people."""
+    """Return the instructions for the next step with a draft that has not been submitted yet."""
     missing, file = draft.missing(), shlex.quote(str(path))
     is_at_home = path.absolute().parent in [unsigned_dir(world.folder) for world in local_worlds()]
     if missing and draft.is_shared and not isinstance(draft.document, Genesis):
@@ -88,18 +92,18 @@ def _next(draft: Draft, path: Path, state: str) -> str:
         return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
     if is_at_home:
         return "enough have signed it: its world takes it from there"
-    if state == "merged":  # no node takes a genesis
+    if state == "merged":  # A genesis cannot be submitted to a node.
         return "enough have signed it\nnext: put it back where its world keeps it"
     return f"enough have signed it\nnext: agentworld governance submit {file}"
 
 
 def unsigned_dir(folder: Path) -> Path:
-    """Returns where a world of this machine keeps what waits for signatures."""
+    """Return the directory in which a local world stores the drafts that are waiting for signatures."""
     return folder.absolute() / UNSIGNED
 
 
 def _warn(draft: Draft) -> None:
-    """Prints the risks of a directory, or that the world trusts no key which a revocation names: it may be mistyped."""
+    """Print the risks of a proposed membership directory, or warn if a revocation names an unknown (mistyped) key."""
     said, current = draft.document, draft.current
     if isinstance(said, Directory):
         print_risks(said)

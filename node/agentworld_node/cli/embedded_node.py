@@ -10,14 +10,15 @@ from agentworld_node.cli.foreground import configure_logging
 from agentworld_node.cli.options import NODE_DATA
 
 OPTION_BY_FIELD = {"genesis_file": "--genesis-file", "http_port": "--port", "data_folder": NODE_DATA[0]}
-"""What the fields of a node's configuration are called here."""
+"""The command-line option for each node configuration field, so that errors name the option that the user typed."""
 
 
 def prepare_node_process() -> None:
+    """Set up logging, the open-file limit and the event loop for a node, and cancel the current task on SIGTERM."""
     configure_logging("warning")
     raise_open_file_limit()
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(LoopErrorHandler().handle)
     if (task := asyncio.current_task()) is not None:
-        # Not by way of SIGINT, which shells let background jobs ignore.
+        # Cancel the task directly instead of raising SIGINT, which shells set to be ignored in background jobs.
         loop.add_signal_handler(signal.SIGTERM, task.cancel)

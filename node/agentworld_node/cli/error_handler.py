@@ -1,4 +1,4 @@
-"""Last guard of a command: whatever goes wrong is said in one sentence."""
+"""The outermost error handler of the command line, which prints any exception as one line."""
 
 from __future__ import annotations
 
@@ -12,14 +12,17 @@ from agentworld_node.util.interpreter import explain_import_error
 
 
 def guarded(run: Callable[[], object]) -> None:
-    """Runs a command; any error is printed as one sentence, unless AGENTWORLD_DEBUG asks for more."""
+    """Call ``run``; if it raises an exception, print it as one line and exit with code 1.
+
+    If AGENTWORLD_DEBUG is set, the exception propagates with its traceback.
+    """
     try:
         try:
             run()
         finally:
             _flush_output()
     except BrokenPipeError:
-        sys.exit(1)  # the reader of the output has gone
+        sys.exit(1)  # The process that reads our output has exited.
     except Exception as error:
         if os.environ.get("AGENTWORLD_DEBUG"):
             raise

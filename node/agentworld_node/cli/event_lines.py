@@ -12,24 +12,28 @@ from agentworld_node.cli.output import value_text
 
 MAX_VALUE = 100
 _WHOLE = ("detail", "reason", "report")
-"""Fields that say at their end what to do."""
+"""Fields that are never truncated, because they end with advice on how to fix the problem."""
 
+# The kinds of events that report a problem, and the color of each.
 _COLOURS = {"action.rejected": "yellow", "module.call_failed": "red", "effect.expired": "yellow"}
 
 
 def told(event: Mapping[str, Any]) -> Text:
-    """Returns what an event says as it is printed; what rules did wrong is red."""
+    """Return an event as a line of rich text, which is red for a rule failure and yellow for other problems."""
     return Text(sentence(event), style="red" if is_failure(event) else _COLOURS.get(event["kind"], ""))
 
 
 def is_failure(event: Mapping[str, Any]) -> bool:
-    """True for what rules did wrong; that they refuse something is their work."""
+    """Return whether an event reports a bug in a rule. An action that a rule deliberately refuses is not a failure."""
     code = event["payload"]["code"] if event["kind"] == "action.rejected" else ""
     return event["kind"] == "module.call_failed" or code == "rule_failed"
 
 
 def trouble_of(event: Mapping[str, Any]) -> str | None:
-    """Returns what went wrong, the same for all who met with it; None for an event that tells of no trouble."""
+    """Return a description of the problem that an event reports, or None if it reports none.
+
+    The description omits the agent, so that the same problem can be grouped across agents.
+    """
     if event["kind"] not in _COLOURS:
         return None
     text = sentence({**event, "payload": {**event["payload"], "actor_id": ""}})
@@ -38,9 +42,9 @@ def trouble_of(event: Mapping[str, Any]) -> str | None:
 
 
 def sentence(event: Mapping[str, Any]) -> str:
-    """Returns what an event says on one line, in words where there are some for its kind, else kind and payload."""
+    """Format an event as one line: a sentence if its kind has a template, and otherwise the kind and the payload."""
     told = format_event(event["kind"], event["payload"], _field_text)
-    # A module need not say why. A line break in a message must not look like the next event.
+    # Remove the colon before an empty reason. Escape line breaks, so that a message cannot imitate the next event.
     return told.replace(":  (", " (").removesuffix(": ").replace("\n", r"\n")
 
 

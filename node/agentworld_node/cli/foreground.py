@@ -1,6 +1,7 @@
-"""One node in the foreground, from its configuration to its exit code, which is one of those in ``cli.app``.
+"""Runs one node in the foreground, from reading its configuration to returning an exit code (see ``cli.app``).
 
-Supervisors and pods start it without the parser of command lines, which would stay in memory.
+Supervisors and pods start nodes through a fast path that bypasses typer, which would otherwise stay in the node's
+memory.
 """
 
 from __future__ import annotations
@@ -29,12 +30,15 @@ from agentworld_node.util.interpreter import check_interpreter
 from agentworld_node.util.logs import LogFormatter
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of glibc's malloc.h
+_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # mallopt parameters from glibc's malloc.h
 _LARGE_BYTES = 256 * 1024
 
 
 def run_plain_words(words: list[str]) -> bool:
-    """Runs the node of a command line that only names a configuration; False for any other."""
+    """Run a node without typer if the arguments are exactly ``node --config FILE``, and exit when it stops.
+
+    Returns False for any other arguments, or if the drain time in the environment is not an integer.
+    """
     drain_seconds = os.environ.get(DRAIN_VARIABLE) or "0"
     if words[:-1] != ["node", "--config"] or words[-1].startswith("-") or not drain_seconds.isdecimal():
         return False
@@ -43,8 +47,8 @@ def run_plain_words(words: list[str]) -> bool:
 
 
 def run_node(config: Path, *, roles: str | None = None, log_level: str = "info", drain_seconds: float = 0) -> int:
-    """Runs a node until it is stopped, and returns the exit code; an error is printed."""
-    import uvloop  # which other commands do without
+    """Run a node until it is stopped, and return the exit code. An AgentWorldError is printed and gives code 1."""
+    import uvloop  # Imported lazily because no other command needs it.
 
     raise_open_file_limit()
     give_memory_back()
@@ -105,18 +109,21 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
 
 
 def collect_rarely() -> None:
-    """Makes looking for cycles of garbage rare: a block's events and receipts are many objects, and none is a cycle.
+    """Make the cyclic garbage collector run less often, and exempt all existing objects from it.
 
-    What there is already is never looked at again.
+    The events and receipts of a block are many objects without reference cycles, so frequent collections would only
+    cost time.
     """
     gc.freeze()
     gc.set_threshold(10_000, 20, 100)
 
 
 def give_memory_back() -> None:
-    """Lets the C library return what large objects had once they are gone, where it is glibc.
+    """Make glibc return the memory of large objects to the system as soon as they are freed.
 
-    It otherwise places them among small ones after the first, and the gaps that they leave grow for an hour.
+    By default, glibc raises its mmap threshold after the first large allocation is freed. Later large objects then
+    share the heap with small ones, and fragmentation grows for about an hour. This does nothing if the C library has no
+    ``mallopt``.
     """
     adjust = getattr(ctypes.CDLL(None), "mallopt", None)
     if adjust is not None:
@@ -125,12 +132,12 @@ def give_memory_back() -> None:
 
 
 def read_config(path: Path) -> NodeConfig:
-    """Returns the configuration of a JSON or YAML file; InvalidField says what is wrong with it."""
+    """Read a node configuration from a JSON or YAML file, or raise InvalidField."""
     data = read_file(path, field="--config")
     try:
         documents = [parse_json(data, field="--config")]
     except InvalidField:
-        from agentworld_node.util.yaml_documents import read_documents  # which takes its time to import
+        from agentworld_node.util.yaml_documents import read_documents  # The YAML parser is slow to import.
 
         documents = read_documents(data, field="--config")
     if len(documents) != 1:
@@ -139,7 +146,7 @@ def read_config(path: Path) -> NodeConfig:
 
 
 def configure_logging(level: str) -> None:
-    """Lets this process log on standard error; InvalidField for a level that there is not."""
+    """Log to standard error at ``level``. Raises InvalidField for an unknown level."""
     names = ("debug", "info", "warning", "error")
     if level.lower() not in names:
         raise InvalidField("is not a level", field="--log-level", value=level, remedy=f"use {', '.join(names)}")

@@ -14,18 +14,18 @@ from agentworld_core.terminal import visible
 
 
 class Output(StrEnum):
-    """The forms of output."""
+    """The values of the ``--output`` option."""
 
     table = "table"
     json = "json"
 
 
 def print_json(value: Any) -> None:
-    """Prints one JSON document on one line of standard output."""
+    """Print a value as one line of JSON on standard output."""
     print_line(json.dumps(value, separators=(",", ":"), default=str))
 
 
 def print_line(line: str) -> None:
-    """Prints a line on standard output at once."""
+    """Print a line on standard output with control characters escaped, and flush it."""
     sys.stdout.write(visible(line) + "\n")
     sys.stdout.flush()

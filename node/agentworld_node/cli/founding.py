@@ -18,7 +18,11 @@ from agentworld_node.cli.signing_prompt import describe_genesis_content
 
 
 def check_founder(party: Party, draft: Draft) -> bool:
-    """True when a genesis has this party; InvalidField when one that is to be signed has its name with other keys."""
+    """Return whether a genesis lists this party as a founder.
+
+    If it lists the party's name with different keys, raise InvalidField while the genesis still needs signatures, and
+    print a warning otherwise.
+    """
     name, own = party.topology.party, party.card().members
     listed = parties(cast("Genesis", draft.document).directory).get(name, ())
     # A founder that returns after a lost disk may have rotated its keys since the genesis. Its peer ID is the same.
@@ -37,9 +41,10 @@ def check_founder(party: Party, draft: Draft) -> bool:
 
 
 def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
-    """Print the parties that a genesis lists, and for an invitation (with ``votes``) what each has provably done.
+    """Print the parties, contents and risks of a genesis on standard error.
 
-    Cards are public, so anybody can list a party that never agreed. Only a signature or a vote shows that it took part.
+    If ``votes`` is given, also show whether each party has signed or voted. Cards are public, so a genesis can list a
+    party that never agreed; only a signature or a vote proves that it took part.
     """
     genesis = cast("Genesis", draft.document)
     directory, keys = genesis.directory, governance_keys(genesis.directory)
@@ -66,7 +71,7 @@ def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
 
 
 def create_wait_reporter() -> Callable[[Draft], None]:
-    """Returns what says whose signatures are missing, each time that changes."""
+    """Return a callback that prints which parties still have to sign a genesis, each time that changes."""
     said: list[str] = []
 
     def say(draft: Draft) -> None:
@@ -85,5 +90,5 @@ def create_wait_reporter() -> Callable[[Draft], None]:
 
 
 def print_note(line: str) -> None:
-    """Prints beside the output for programs, which is that of ``up``."""
+    """Print a line on standard error. Standard output is reserved for ``up``, whose output may be JSON."""
     errors.print(line, markup=False, highlight=False, soft_wrap=True)

@@ -1,4 +1,4 @@
-"""Governance keys that commands sign with: those of key files, or else those of a world that runs on this machine."""
+"""Lookup of the governance keys that commands sign with, from key files or from a world on this machine."""
 
 from __future__ import annotations
 
@@ -16,13 +16,17 @@ from agentworld_node.supervisor.world_dir import WorldFolder
 
 
 async def latest_directory(gateway: str) -> Directory:
-    """Returns the newest directory that a gateway knows."""
+    """Fetch the latest membership directory from a gateway."""
     async with GatewayClient(gateway) as client:
         return await client.directory()
 
 
 def governance_signers(files: Sequence[Path], gateway: str, directory: Directory) -> list[Ed25519Signer]:
-    """Returns the signers that govern now, of the files or else of the world behind the gateway; at least one."""
+    """Return the available signers whose keys are valid governance keys in ``directory``.
+
+    The keys are read from ``files``, or if there are none, from the local world behind ``gateway``. Raises InvalidField
+    if there is no such world either, and Unauthorized if no key is valid.
+    """
     folder = folder_behind(gateway)
     if not files and folder is None:
         remedy = "give --key with a governance key file; on Kubernetes it is in a Secret such as aurora-governance-g1"

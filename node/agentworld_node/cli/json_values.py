@@ -17,7 +17,7 @@ CBOR = "$cbor"
 
 
 def parse(text: str | bytes, *, field: str) -> Value:
-    """Returns the value that a JSON document stands for; raises InvalidField for what has no deterministic encoding."""
+    """Parse JSON text into a CBOR value. Raises InvalidField if the value has no deterministic encoding."""
     document = parse_json(text, field=field)
     try:
         value = _from_json(document)
@@ -28,7 +28,10 @@ def parse(text: str | bytes, *, field: str) -> Value:
 
 
 def render(value: Value) -> Any:
-    """Returns the JSON form of a value; bytes that hold a list or a map stand as ``$cbor``, all others as ``$hex``."""
+    """Return the JSON form of a CBOR value.
+
+    A byte string that itself encodes a list or map becomes ``$cbor``; any other byte string becomes ``$hex``.
+    """
     if isinstance(value, bytes):
         try:
             inner = decode_value(value)

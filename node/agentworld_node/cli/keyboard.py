@@ -1,4 +1,4 @@
-"""Single key presses from a terminal that the shell may take back at any time (Ctrl-Z, ``bg``, ``fg``)."""
+"""Reading of single key presses from a terminal, with support for job control (Ctrl-Z, ``bg``, ``fg``)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _POLL_SECONDS = 0.25
 
 @contextlib.asynccontextmanager
 async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
-    """Wait until the process is in the foreground, then queue each key without echo. Ctrl-C keeps working."""
+    """Wait until the process is in the foreground, then yield a queue of the keys pressed on ``terminal``.
+
+    Keys are not echoed, and Ctrl-C keeps working. The terminal settings are restored on exit.
+    """
     loop, pressed = asyncio.get_running_loop(), asyncio.Queue[bytes](_TYPED_AHEAD)
     while not _is_in_foreground(terminal):  # noqa: ASYNC110 - no event reports the change
         await asyncio.sleep(_POLL_SECONDS)
@@ -27,7 +30,7 @@ async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
         key = os.read(terminal, 1) if _is_in_foreground(terminal) else b""
         if not key:  # The terminal is closed, or belongs to the shell again.
             loop.remove_reader(terminal)
-        elif not pressed.full():  # A key that is held down must not pile up.
+        elif not pressed.full():  # Drop keys when the queue is full, so that a held key does not pile up.
             pressed.put_nowait(key)
 
     def take_terminal() -> None:
@@ -50,7 +53,9 @@ async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
 
 
 def _is_in_foreground(terminal: int) -> bool:
-    """Return False for a background job, which the system would stop if it used the terminal."""
+    """Return whether this process is the terminal's foreground job. A background job is stopped if it uses the
+    terminal.
+    """
     try:
         return os.tcgetpgrp(terminal) == os.getpgrp()
     except OSError:  # The terminal is not the controlling terminal of this process.

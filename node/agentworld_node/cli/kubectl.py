@@ -1,4 +1,4 @@
-"""Runs kubectl with the credentials of whoever asks, and says what a person can do when it refuses."""
+"""A wrapper that runs kubectl with the user's credentials, and converts its failures to errors with a remedy."""
 
 from __future__ import annotations
 
@@ -15,30 +15,30 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 
 WORLDS = "worlds.agentworld.dev"
 HTTP_PORT = 8080
-"""Where nodes listen in their pods."""
+"""The port on which a node's HTTP server listens inside its pod."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Kubectl:
-    """The cluster and namespace that a person works in; empty for those of the kubeconfig."""
+    """Runs kubectl in a namespace and context. An empty value selects the kubeconfig's default."""
 
     namespace: str = ""
     context: str = ""
 
     @property
     def where(self) -> str:
-        """The namespace in words."""
+        """The namespace as a phrase for messages, such as "the namespace demo"."""
         return f"the namespace {self.namespace}" if self.namespace else "the current namespace"
 
     def typed(self, words: str) -> str:
-        """Returns a command to try next, as it has to be typed for this cluster and namespace."""
+        """Return a kubectl command line to suggest to the user, with this namespace and context appended."""
         options = {"-n": self.namespace, "--context": self.context}
         return " ".join(["kubectl", words, *(f"{name} {value}" for name, value in options.items() if value)])
 
     def start(
         self, *words: str, stdin: int | None = None, stderr: int | IO[str] | None = None
     ) -> subprocess.Popen[str]:
-        """Starts kubectl; what it prints is read from ``stdout``."""
+        """Start kubectl with its standard output piped. Raises NotAvailable if kubectl is not installed."""
         options = {"--namespace": self.namespace, "--context": self.context}
         command = ["kubectl", *words, *(f"{name}={value}" for name, value in options.items() if value)]
         pipe = subprocess.PIPE
@@ -51,7 +51,7 @@ class Kubectl:
             raise NotAvailable("there is no kubectl on this machine", remedy=remedy) from None
 
     def run(self, *words: str, given: str | None = None) -> str:
-        """Returns what kubectl prints when it is ``given`` a text to read; an error says what it lacks."""
+        """Run kubectl with ``input_text`` on standard input, and return its output or raise an AgentWorldError."""
         stdin = None if given is None else subprocess.PIPE
         with self.start(*words, stdin=stdin, stderr=subprocess.PIPE) as process:
             says, complaint = process.communicate(given)
@@ -60,12 +60,15 @@ class Kubectl:
         return says
 
     def read(self, *words: str) -> dict[str, Any]:
-        """Returns what ``kubectl get`` finds."""
+        """Run ``kubectl get`` and return its parsed JSON output."""
         found: dict[str, Any] = json.loads(self.run("get", *words, "--output=json"))
         return found
 
     def world(self, name: str | None) -> dict[str, Any]:
-        """Returns the World of a name, or the only one that there is."""
+        """Return the World resource named ``name``, or the namespace's only World if ``name`` is None.
+
+        Raises NotFound if there is no such World, and InvalidField if the choice is ambiguous.
+        """
         worlds: dict[str, dict[str, Any]] = {str(item["metadata"]["name"]): item for item in self.read(WORLDS)["items"]}
         if name is None and len(worlds) == 1:
             return next(iter(worlds.values()))
@@ -82,7 +85,7 @@ class Kubectl:
 
     @contextlib.contextmanager
     def forwarded(self, pod: str) -> Iterator[str]:
-        """Yields an address on this machine that leads to a pod."""
+        """Forward a free local port to a pod's HTTP port, and yield the local URL."""
         words = ("port-forward", f"pod/{pod}", f":{HTTP_PORT}", "--address=127.0.0.1")
         with tempfile.TemporaryFile("w+") as complaints, self.start(*words, stderr=complaints) as process:
             try:
@@ -98,7 +101,7 @@ class Kubectl:
 
 
 def refusal(complaint: str) -> AgentWorldError:
-    """Returns the error for what kubectl says when it fails."""
+    """Convert the standard error of a failed kubectl call to the matching AgentWorldError."""
     lines = complaint.strip().splitlines() or ["kubectl failed and does not say why"]
     says = re.sub(r"^(error: |Error from server( \(\w+\))?: )", "", lines[-1])
     if "forbidden" in complaint.lower():

@@ -1,4 +1,4 @@
-"""Commands of ``kubectl agentworld``: look after a World on Kubernetes, with the rights that kubectl has."""
+"""The commands of the ``kubectl agentworld`` plugin, which manages Worlds with the user's kubectl permissions."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ Context = Annotated[str, typer.Option("--context", help="The cluster, as your ku
 async def status(
     world: Name = None, namespace: Namespace = "", context: Context = "", output: OutputOption = Output.table
 ) -> Answer:
-    """Show how a World and its nodes are, as `agentworld status` does on one machine."""
+    """Show the status of a World and its nodes, like `agentworld status` for a local world."""
     kubectl = Kubectl(namespace=namespace, context=context)
     found = kubectl.world(world)
     name = str(found["metadata"]["name"])
@@ -79,7 +79,7 @@ async def status(
     pods = kubectl.read("pods", _nodes_of(name))["items"]
     unattended = why_unattended(kubectl)
     state = state_of(found, [item for item in members if item["spec"]["world"] == name], pods, unattended=unattended)
-    # A node tells more of the moment; what the operator knows is there without one, too.
+    # A node has more recent information than the operator. If no node responds, we still print the operator's view.
     try:
         running = [pod for pod in pods if has_pod_condition(pod, "Ready")] or [
             pod for pod in pods if is_pod_running(pod)
@@ -107,7 +107,10 @@ def writer(
     namespace: Namespace = "",
     context: Context = "",
 ) -> Answer:
-    """Show the writer, which orders the actions, or choose another one: no action is lost, and blocks go on."""
+    """Show the writer (the leader that orders actions), or transfer the role with --to.
+
+    A transfer loses no action, and block production continues.
+    """
     kubectl = Kubectl(namespace=namespace, context=context)
     found = kubectl.world(world)
     name = str(found["metadata"]["name"])
@@ -129,7 +132,10 @@ def writer(
 
 
 def _transferred(kubectl: Kubectl, name: str) -> dict[str, Any]:
-    """Waits until the operator has taken the wish away, and returns the World."""
+    """Wait until the operator removes the transfer annotation from a World, and return the World.
+
+    Raises TimedOut if the transfer is still pending after ``TRANSFER_TIMEOUT_SECONDS``.
+    """
     deadline = time.monotonic() + TRANSFER_SECONDS
     while True:
         found = kubectl.world(name)
@@ -144,7 +150,7 @@ def _transferred(kubectl: Kubectl, name: str) -> dict[str, Any]:
 
 
 def _transfers(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
-    """Returns the events about transfers of a World's writer, the newest last."""
+    """Return the Kubernetes events about completed or refused writer transfers of a World, oldest first."""
     events = kubectl.read("events", f"--field-selector=involvedObject.kind=World,involvedObject.name={name}")["items"]
     ended = [item for item in events if item["reason"] in (reasons.WRITER_TRANSFERRED, reasons.TRANSFER_REFUSED)]
     return sorted(ended, key=lambda item: str(item.get("lastTimestamp") or ""))
@@ -152,7 +158,7 @@ def _transfers(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
 
 @command(plugin)
 def roll(world: Name = None, namespace: Namespace = "", context: Context = "") -> Answer:
-    """Restart all pods of a World, one at a time, while it goes on."""
+    """Restart all pods of a World one at a time, while the World keeps running."""
     kubectl = Kubectl(namespace=namespace, context=context)
     found, now_ms = kubectl.world(world), unix_ms()
     name, moment = str(found["metadata"]["name"]), timestamp(now_ms)
@@ -164,7 +170,7 @@ def roll(world: Name = None, namespace: Namespace = "", context: Context = "") -
 
 
 def _what_a_roll_waits_for(spec: Mapping[str, Any], *, now_ms: int) -> str:
-    """Returns what a World says against a roll now, empty for nothing."""
+    """Return the reason why a World's spec delays a rolling restart, or an empty string if it does not."""
     for field in ("hibernated", "paused"):
         if spec.get(field):
             return f"spec.{field} is set; they are once it is false"
@@ -181,10 +187,10 @@ def sign(
     context: Context = "",
     output: OutputOption = Output.table,
 ) -> Answer:
-    """Show a document of a shared world, and sign it with the governance key of your party.
+    """Show a governance document of a shared world, and sign it with your party's governance key.
 
-    The key is read from its Secret, and written nowhere. A file gets the signature too; one that is complete is only
-    handed in.
+    The key is read from its Secret and is never written anywhere. With --filename, the signature is also added to that
+    file. A document that already has enough signatures is submitted without signing.
     """
     kubectl = Kubectl(namespace=namespace, context=context)
     found = kubectl.world(world)
@@ -218,7 +224,7 @@ def sign(
 
 
 def _governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer:
-    """Returns the key of a World whose signature a document lacks."""
+    """Load a key from the World's Secrets whose signature the draft still needs, or raise Unauthorized."""
     wanted = [key.key_id for lack in draft.lacks() for key in lack.keys]
     selector = f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component=membership-key"
     for secret in kubectl.read("secrets", selector)["items"]:
@@ -241,12 +247,14 @@ async def restore(
     namespace: Namespace = "",
     context: Context = "",
 ) -> Answer:
-    """Make a World again from its bucket alone, in a namespace where nothing of it is left.
+    """Restore a World from its bucket alone, in a namespace that has none of its resources.
 
-    All blocks are checked first. The old World must not run any more: two copies would make two histories.
+    All blocks are verified first. The original World must be stopped, because two running copies would create two
+    histories.
     """
     kubectl = Kubectl(namespace=namespace, context=context)
-    here = [str(item["metadata"]["name"]) for item in kubectl.read(WORLDS)["items"]]  # before all blocks are checked
+    # Query the cluster first, so that an access error appears before the slow verification.
+    here = [str(item["metadata"]["name"]) for item in kubectl.read(WORLDS)["items"]]
     async with lost_world(bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash) as lost:
         made = await lost.manifests(keys=keys, new_keys=new_keys)
     name = next(str(item["metadata"]["name"]) for item in made if item["kind"] == "World")
@@ -254,8 +262,8 @@ async def restore(
         remedy = "name another namespace with -n"
         raise StateMismatch("is there already, and goes on as it is", field="World", value=name, remedy=remedy)
     for item in made:
-        item["metadata"].pop("namespace", None)  # that of the lost World
-    # A genesis with modules is too long for the annotation that an apply of the client's side makes.
+        item["metadata"].pop("namespace", None)  # This is the namespace of the original World.
+    # A genesis with modules is too large for the annotation that a client-side apply writes.
     applied = kubectl.run("apply", "--server-side", "--filename=-", given=json.dumps({**_LIST, "items": made}))
     look = kubectl.typed(f"get aw {name} --watch")
     says = f"{name} goes on from its bucket; {why_unattended(kubectl) or f'`{look}` shows when it is ready'}"
@@ -273,7 +281,7 @@ def logs(
     context: Context = "",
     output: OutputOption = Output.table,
 ) -> None:
-    """Print the logs of all nodes of a World, each line with the name of its pod."""
+    """Print the logs of all nodes of a World, with the pod name before each line."""
     kubectl = Kubectl(namespace=namespace, context=context)
     name = str(kubectl.world(world)["metadata"]["name"])
     which = [f"pod/{node}"] if node else [_nodes_of(name), "--max-log-requests=1000"]
@@ -290,16 +298,16 @@ def logs(
             pod, text = _named(line.rstrip("\n"))
             print_line(f"{pod}  {text}" if output is not Output.json else _as_json(pod, text))
     if process.returncode:
-        raise typer.Exit(process.returncode)  # kubectl has said why
+        raise typer.Exit(process.returncode)  # kubectl has already printed the error.
 
 
 def _nodes_of(world: str) -> str:
-    """Returns what selects the pods of a World that are nodes: a canary ends at once."""
+    """Return the kubectl option that selects a World's node pods, excluding the short-lived canary pods."""
     return f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component!=canary"
 
 
 def _named(line: str) -> tuple[str, str]:
-    """Returns the pod and the text of a line that begins with ``[pod/NAME/CONTAINER] ``."""
+    """Split a log line with kubectl's ``[pod/NAME/CONTAINER]`` prefix into the pod name and the text."""
     found = re.match(r"\[pod/([^/\]]+)/[^\]]*\] ?(.*)", line)
     return (found[1], found[2]) if found else ("", line)
 

@@ -22,9 +22,10 @@ def state_of(
     *,
     unattended: str = "",
 ) -> WorldState:
-    """Returns the state of a World from its resources, Validators and MembershipKeys, and its pods.
+    """Build the state of a World from its resource, its Validators and MembershipKeys (``members``), and its pods.
 
-    ``unattended`` says since when no operator has written any of it; the pods are always those of now.
+    ``operator_warning`` is set if no operator is running. The status fields are then stale, so the phase becomes
+    Unknown and the voting validators are counted from the pods, which are always current.
     """
     status = world.get("status") or {}
     head, sequencer, counts = (status.get(part) or {} for part in ("head", "sequencer", "validators"))
@@ -79,7 +80,7 @@ def state_of(
 
 
 def _other_party(row: Mapping[str, Any]) -> MemberState:
-    """Returns the members of another party in one row, as the status has them."""
+    """Convert an entry of a World's ``status.parties`` to one row for all validators of that party."""
     names = ", ".join(row["members"])
     phase = "Voting" if row["present"] == row["weight"] else "Away"
     seen = {"party": row["name"], "weight": row["weight"], "height": row["height"]}
@@ -87,10 +88,11 @@ def _other_party(row: Mapping[str, Any]) -> MemberState:
 
 
 _NEEDS_POD = ("Starting", "Syncing", "Lagging", "Voting", "Serving")
-"""Phases of a Validator that are over once its pod is."""
+"""The phases of a Validator that are only possible while its pod runs."""
 
 
 def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeState:
+    """Build the state of a validator from its Validator resource, correcting a stale phase from its pod."""
     status, name = item.get("status") or {}, str(item["metadata"]["name"])
     wrong = [row for row in conditions_of(item) if row["type"] == reasons.DEGRADED and row["status"] == TRUE]
     wrong += [row for row in conditions_of(item) if row["type"] == reasons.READY and row["status"] != TRUE]
@@ -117,6 +119,7 @@ def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeSt
 
 
 def _follower(pod: Mapping[str, Any]) -> NodeState:
+    """Build the state of a non-voting node, such as a gateway, from its pod."""
     name = str(pod["metadata"]["name"])
     kind = str(pod["metadata"]["labels"].get("app.kubernetes.io/component"))
     phase = "Serving" if has_pod_condition(pod, "Ready") else "Starting"
@@ -142,14 +145,17 @@ def _key(item: Mapping[str, Any]) -> MembershipKeyState:
 
 
 def conditions_of(item: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the status conditions of a Kubernetes resource."""
     return list((item.get("status") or {}).get("conditions") or ())
 
 
 def has_pod_condition(pod: Mapping[str, Any], kind: str) -> bool:
+    """Return whether the pod's condition of type ``kind`` is True."""
     return any(row["type"] == kind and row["status"] == TRUE for row in conditions_of(pod))
 
 
 def is_pod_running(pod: Mapping[str, Any]) -> bool:
+    """Return whether the pod's phase is Running."""
     return bool((pod.get("status") or {}).get("phase") == "Running")
 
 

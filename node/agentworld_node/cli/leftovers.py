@@ -14,7 +14,7 @@ from agentworld_core.world.modules.state_records import ProposalRecord, Registry
 from agentworld_node.cli.module_files import ModuleFile
 
 DEV_AGENT_PREFIX = "dev-"
-"""The ids of the agents with which ``agentworld dev`` changes the rules start with this."""
+"""The prefix of the IDs of the agents with which ``agentworld dev`` changes the rules."""
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class OtherModule:
 
 
 async def find_other_modules(client: GatewayClient, module_ids: Collection[str]) -> list[OtherModule]:
-    """Return the active modules that are not among these."""
+    """Return the active modules of a world whose IDs are not in ``module_ids``."""
     modules = []
     for entry in await client.state_entries("active/"):
         module_id, version = entry["key"].removeprefix("active/"), entry["value"]["version"]

@@ -35,18 +35,18 @@ from agentworld_node.supervisor.world_dir import EDITABLE, WorldFolder, write_fi
 
 @dataclass(frozen=True)
 class Party:
-    """The folder of a party on this machine, and its manifests."""
+    """A party on this machine: its world directory and the desired state from its manifests."""
 
     home: WorldFolder
     declared: DesiredState
 
     @property
     def topology(self) -> Topology:
-        """The plan of its nodes."""
+        """The planned nodes of this party."""
         return self.declared.topology()
 
     def card(self) -> Card:
-        """Returns its card; InvalidField when a key is gone."""
+        """Build the party's card. Raises InvalidField if one of its keys is missing."""
         identities = {node.name: self.home.identity(node.node_id) for node in self.topology.members}
         card = build_card(self.home, self.topology, identities)
         if card is None:
@@ -54,7 +54,10 @@ class Party:
         return card
 
     def begin(self, genesis: Genesis, peers: Sequence[str]) -> None:
-        """Makes the folder that of a world; its manifests name the genesis before it is there."""
+        """Store the agreed genesis in the party's directory, and discard its drafts.
+
+        The manifests are pinned to the genesis first, so an interruption cannot leave a genesis that they do not name.
+        """
         self.pin(genesis, peers)
         self.home.save_genesis(genesis)
         self.home.save_unsigned({}, before=self.home.unsigned())
@@ -71,7 +74,11 @@ class Party:
 
 @contextmanager
 def open_party(name: str | None, data: Path | None, addresses: list[str], *, new: bool = False) -> Iterator[Party]:
-    """Yields a party, which is made where there is none; with ``new`` it must have no world yet."""
+    """Yield the party that ``name`` or ``data`` selects, creating its manifests and keys if needed.
+
+    A party without a genesis is locked while the context is open. Raises InvalidField if the directory contains a world
+    that is not shared, or if the party already has a genesis and ``new`` or ``addresses`` is set.
+    """
     name = name and check_id(name, field="NAME")
     for address in addresses:
         check_address(address, field="--address")
@@ -89,7 +96,7 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
         yield Party(home, _declared(stored))
         return
     if addresses or not stored:
-        # The validator serves clients too: a gateway could not reach members that have no address.
+        # The validator also serves clients, because a separate gateway could not reach members that have no address.
         nodes = {"validators": {"replicas": len(addresses) or 1}, "gateway": {"replicas": 0}}
         manifests = _edited(manifests, nodes, {"addresses": addresses})
     party = Party(home, _declared(manifests))
@@ -106,9 +113,10 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
 
 
 def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
-    """Returns the folder of the one party that is here, else that of one which is named after this machine.
+    """Return the directory of the only party on this machine, or a default named after the host if there is none.
 
-    With ``new`` those count that have no world yet; where there is none, that which has followed the same invitation.
+    With ``new``, only parties without a genesis are considered; failing that, a party that already joined the genesis
+    with the hash ``invited_to``. Raises InvalidField if several parties qualify.
     """
     homes = [WorldFolder(world.folder) for world in local_worlds()]
     worlds = [(home, home.genesis()) for home in homes if any("join" in _spec(item) for item in home.manifests())]
@@ -131,6 +139,7 @@ def _machine_name() -> str:
 
 
 def empty_world_manifest(name: str) -> dict[str, Any]:
+    """Return the manifest of a World named ``name`` with an empty spec."""
     return {"apiVersion": f"{GROUP}/v1alpha1", "kind": "World", "metadata": {"name": name}, "spec": {}}
 
 
@@ -139,7 +148,9 @@ def _spec(manifest: dict[str, Any]) -> dict[str, Any]:
 
 
 def _edited(manifests: list[dict[str, Any]], spec: dict[str, Any], join: dict[str, Any]) -> list[dict[str, Any]]:
-    """Returns manifests with these fields in the spec of the World, and those in its ``join``."""
+    """Return a copy of ``manifests`` with ``spec`` merged into the World's spec, and ``join`` into its
+    ``spec.join``.
+    """
     return [
         {**item, "spec": {**_spec(item), **spec, "join": {**_spec(item).get("join", {}), **join}}}
         if item["kind"] == "World"

@@ -1,6 +1,9 @@
-"""Lookup of the worlds on this machine: folders, running supervisors, gateways.
+"""Lookup of the worlds on this machine: their directories, supervisors and gateways.
 
-What reads manifests and talks to supervisors is imported late: every command has this module.
+Worlds are normally stored in one base directory per user. ``up`` also records each world in an index of small JSON
+files, so that a world in another location can be found too.
+
+Every command imports this module, so it imports the manifest parser and the supervisor client lazily.
 """
 
 from __future__ import annotations
@@ -30,12 +33,14 @@ NOTES = ".known"
 
 
 def default_base() -> Path:
-    """Returns the folder that holds the worlds of this user."""
+    """Return the default parent directory of this user's worlds."""
     return user_data_dir()
 
 
 def default_folder(reading: Reading) -> Path:
-    """Returns the folder of the one World that manifests are about; InvalidField when there are several."""
+    """Return the default directory of the World that manifests refer to. Raises InvalidField unless there is exactly
+    one.
+    """
     from agentworld_core.manifests.resources import World
 
     names = dict.fromkeys(
@@ -48,7 +53,7 @@ def default_folder(reading: Reading) -> Path:
 
 @dataclass(frozen=True)
 class LocalWorld:
-    """A world of this machine; ``gateway`` is where it listens, or did when it ran last; empty before that."""
+    """A world on this machine. ``gateway`` is its current or last gateway URL, and is empty if it has never run."""
 
     name: str
     folder: Path
@@ -57,7 +62,10 @@ class LocalWorld:
 
 
 def named_folder(name: str, data: Path | None) -> Path:
-    """Returns the folder of a world that is called by its name, which counts more than AGENTWORLD_DATA."""
+    """Return the directory of the world called ``name``.
+
+    The name takes precedence over AGENTWORLD_DATA. Raises InvalidField if ``--data`` was given explicitly as well.
+    """
     if data is not None and str(data) != os.environ.get(DATA_VARIABLE):
         raise InvalidField(
             "is said twice", field="WORLD", value=name, remedy="give the name, or the folder with --data"
@@ -66,19 +74,19 @@ def named_folder(name: str, data: Path | None) -> Path:
 
 
 def words_for(folder: Path) -> str:
-    """Returns what names the world of a folder to ``up``, ``down`` and ``reset``, as a shell reads it."""
+    """Return the shell arguments that select a world in commands such as ``up``: its name, or ``--data PATH``."""
     folder = folder.absolute()
     is_named = folder.parent == default_base().absolute() and is_id(folder.name)
     return folder.name if is_named else f"--data {shlex.quote(str(folder))}"
 
 
 def local_worlds() -> list[LocalWorld]:
-    """Returns the worlds of this user: those of the default place, and those that were started in other folders."""
+    """Return this user's worlds, both in the default location and in other directories that they were started from."""
     return [found for folder in _folders() if (found := local_world(folder)) is not None]
 
 
 def local_world(folder: Path) -> LocalWorld | None:
-    """Returns what lies in a folder, None when that is no world."""
+    """Return the world in a directory, or None if the directory does not contain one."""
     name = _world_name(folder)
     if name is None:
         return None
@@ -91,7 +99,10 @@ def local_world(folder: Path) -> LocalWorld | None:
 
 
 def remember(folder: Path, project: str) -> None:
-    """Notes that a world lies in a folder, and the folder of the manifests that it is run from, if there is one."""
+    """Record a world's directory in the index, along with ``project``, the directory of its manifests.
+
+    An empty ``project`` keeps the recorded value. Index entries for deleted directories are removed.
+    """
     known = _note(folder)
     try:
         known.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -100,18 +111,19 @@ def remember(folder: Path, project: str) -> None:
                 path.unlink(missing_ok=True)
         known.write_text(json.dumps({"folder": str(folder.absolute()), "project": project or project_of(folder)}))
     except OSError:
-        return  # without a home there are no notes; the world runs all the same
+        return  # The index is optional, so a world can run without a writable home directory.
 
 
 def project_of(folder: Path) -> str:
-    """Returns the folder of the manifests that a world was last run from, empty when that is not known."""
+    """Return the directory of the manifests that a world was last run from, or an empty string if it is unknown."""
     return _read_note(_note(folder)).get("project", "")
 
 
 def only_running(*, then: str = "down") -> Path:
-    """Returns the folder of the one world that runs here; NotAvailable when there is none, or more than one.
+    """Return the directory of the only running world, or raise NotAvailable if there is none or more than one.
 
-    One in a folder of its own, which may have been started for another purpose, counts only when it is named.
+    A world outside the default location may have been started for another purpose, so it is considered only if
+    AGENTWORLD_DATA names it. ``command`` is the command to suggest in the error.
     """
     given = os.environ.get(DATA_VARIABLE)
     running = [world.folder for world in local_worlds() if world.running]
@@ -126,7 +138,7 @@ def only_running(*, then: str = "down") -> Path:
 
 
 async def node_url(node_id: str) -> str:
-    """Returns the address of a node of a world that runs on this machine; NotFound names the nodes that do."""
+    """Return the URL of a node of a local world, or raise NotFound with a list of the available nodes."""
     known: list[str] = []
     for world in local_worlds():
         state = await _ask(world.folder)
@@ -139,7 +151,7 @@ async def node_url(node_id: str) -> str:
 
 
 def folder_behind(gateway: str) -> Path | None:
-    """Returns the folder of the world whose supervisor on this machine serves this gateway, None when there is none."""
+    """Return the directory of the running local world that serves ``gateway``, or None if there is none."""
     from agentworld_client.errors import checked_addresses
 
     ports = {port_here(address) for address in checked_addresses(gateway)} - {None}
@@ -148,20 +160,20 @@ def folder_behind(gateway: str) -> Path | None:
 
 
 def port_here(address: str) -> int | None:
-    """Returns the port of an address of this machine, by whichever of its names; None for another machine."""
+    """Return the port of a loopback URL, or None if the URL points to another host."""
     parts = urlsplit(address)
     host = parts.hostname or ""
     return parts.port if host in ("localhost", "::1") or host.startswith("127.") else None
 
 
 async def world_behind(gateway: str) -> WorldState | None:
-    """Returns the state of the world whose supervisor on this machine serves this gateway, None when there is none."""
+    """Return the state of the local world that serves ``gateway``, or None if no supervisor reports one."""
     folder = folder_behind(gateway)
     return None if folder is None else await _ask(folder)
 
 
 def explain_silence(error: AgentWorldError) -> None:
-    """Adds what this machine knows to the error that a gateway does not answer, such as that its world is stopped."""
+    """Rewrite a "gateway unreachable" error in place with a local explanation, such as that the world is stopped."""
     worlds = [world for world in local_worlds() if world.gateway]
     found = re.search(r" (http://\S+:\d+)\b", error.message)
     silent = port_here(found[1]) if found is not None else None
@@ -184,12 +196,13 @@ def explain_silence(error: AgentWorldError) -> None:
 
 
 def _node_at(port: int, world: LocalWorld) -> Path | None:
-    """Returns the folder of the node that listens at a port, None when there is none."""
+    """Return the directory of the world's node whose HTTP server uses ``port``, or None."""
     configs = (world.folder / "nodes").glob("*/config.json")
     return next((file.parent for file in configs if str(_read_note(file).get("http_port")) == str(port)), None)
 
 
 async def _ask(folder: Path) -> WorldState | None:
+    """Return the state that a world's supervisor reports, or None if it is not running or does not respond."""
     from agentworld_node.supervisor.client import ControlClient
     from agentworld_node.supervisor.lockfile import find_supervisor
 
@@ -197,12 +210,14 @@ async def _ask(folder: Path) -> WorldState | None:
     try:
         return None if record is None else await ControlClient(record).world()
     except AgentWorldError:
-        # It is about to stop, or still starting: what the node itself says is shown all the same.
+        # The supervisor is starting or stopping. The caller can still show the node's own status.
         return None
 
 
 def _folders() -> Iterator[Path]:
-    """Yields the folders that may hold a world: of AGENTWORLD_DATA, of the default place, and those that are noted."""
+    """Yield each directory that may contain a world: AGENTWORLD_DATA, those in the default location, and indexed
+    ones.
+    """
     given = os.environ.get(DATA_VARIABLE)
     noted = [_read_note(path).get("folder") for path in sorted((default_base() / NOTES).glob("*.json"))]
     candidates = [Path(given)] if given else []
@@ -210,27 +225,30 @@ def _folders() -> Iterator[Path]:
     candidates += [Path(path) for path in noted if path]
     seen = set()
     for folder in candidates:
-        # A folder of another user, such as one that was made with sudo, cannot be read.
+        # Skip directories that we cannot read, such as one created with sudo.
         if os.access(folder, os.R_OK | os.X_OK) and folder.is_dir() and folder.resolve() not in seen:
             seen.add(folder.resolve())
             yield folder
 
 
 def _world_name(folder: Path) -> str | None:
+    """Return the name of the World in a directory, or None if the directory does not contain a world."""
     try:
         manifests = json.loads((folder / MANIFESTS).read_text())
         return next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
     except (OSError, ValueError, LookupError, TypeError, StopIteration):
-        # A world that has begun is there, too, when its manifests cannot be read; ``up`` says what is wrong with them.
+        # A world with a genesis and keys exists even if its manifests are unreadable. ``up`` reports that error.
         return folder.name if (folder / "genesis.cbor").exists() and (folder / "keys").is_dir() else None
 
 
 def _note(folder: Path) -> Path:
+    """Return the path of the index file for a world's directory."""
     digest = hashlib.sha256(os.fsencode(folder.resolve())).hexdigest()
     return default_base() / NOTES / f"{digest[:16]}.json"
 
 
 def _read_note(path: Path) -> dict[str, str]:
+    """Return the JSON object in a file, or an empty dict if the file is unreadable or not an object."""
     try:
         found = json.loads(path.read_text())
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Lines that come again and again: the first ones are shown, the others are counted."""
+"""Throttling of repeated output lines: the first few in each interval are shown, and the rest are counted."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _Line = TypeVar("_Line")
 
 @dataclass
 class _Kind(Generic[_Line]):
-    """Lines that say the same, since ``since``; ``last`` is the newest one that was not shown."""
+    """The counters for one group of similar lines.
+
+    ``since`` is the start of the current interval, and ``last`` is the most recent line that was suppressed in it.
+    """
 
     since: float
     total: int = 0
@@ -25,15 +28,18 @@ class _Kind(Generic[_Line]):
 
 
 class Repeats(Generic[_Line]):
-    """Decides which lines are shown: of each kind a few in a pause, and after it the last one with its number."""
+    """Limits how many similar lines are shown per interval, and reports the last suppressed line with a count."""
 
     def __init__(self) -> None:
         self._kinds: dict[str, _Kind[_Line]] = {}
 
     def is_shown(self, what: str, line: _Line, *, now: float, few: int) -> bool:
-        """True when a line is to be shown now; what differs in its numbers only counts as the same."""
+        """Count a line, and return whether fewer than ``limit`` similar lines have been shown in this interval.
+
+        Lines are similar if their ``key`` is the same apart from digits.
+        """
         if len(self._kinds) >= MAX_KINDS:
-            self._kinds.clear()  # nobody reads so many
+            self._kinds.clear()  # Bound the memory use; a user could not read this many different lines anyway.
         kind = self._kinds.setdefault(_NUMBERS.sub("", what), _Kind(now))
         kind.total += 1
         if kind.shown < few:
@@ -43,7 +49,10 @@ class Repeats(Generic[_Line]):
         return False
 
     def due(self, now: float) -> list[tuple[_Line, int]]:
-        """Returns the last line of each kind whose pause is over, with how many there were so far."""
+        """Start a new interval for each group whose interval has ended, and return the summaries to print.
+
+        A summary is the group's last suppressed line and its total count so far.
+        """
         found = []
         for kind in self._kinds.values():
             if now - kind.since >= PAUSE_SECONDS:
@@ -56,7 +65,7 @@ class Repeats(Generic[_Line]):
         return found
 
     def end(self) -> list[tuple[_Line, int]]:
-        """Returns what ``due`` would return later, and forgets everything."""
+        """Return all pending summaries without waiting for their intervals to end, and reset all counters."""
         found = [(kind.last, kind.total) for kind in self._kinds.values() if kind.last is not None]
         self._kinds.clear()
         return found

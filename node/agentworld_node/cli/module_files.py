@@ -1,4 +1,4 @@
-"""Modules as people have them: a script of rules in Python, or WebAssembly with its manifest beside it."""
+"""Loading of modules from files: either a Python rules script, or WebAssembly with a manifest next to it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _IMPORTS = re.compile(rb"^\s*(?:from\s+(\w+)|import\s+([\w ,]+))", re.MULTILINE)
 
 @dataclass(frozen=True)
 class ModuleFile:
-    """A module with its manifest, and the text of the script that it was built from, if it was."""
+    """A module's WebAssembly code and manifest. ``script`` is its Python source, if it was built from one."""
 
     code: bytes
     manifest: dict[str, Any]
@@ -32,17 +32,20 @@ class ModuleFile:
 
 
 def is_script(file: Path) -> bool:
-    """True for rules in Python, which are built when they are needed."""
+    """Return whether a file is a Python rules script, which must be compiled before use."""
     return file.suffix.lower() == ".py"
 
 
 def read_code(file: Path) -> bytes:
-    """Returns the code of a module, for a script that of the module which it becomes."""
+    """Return the WebAssembly code of a module file, compiling it first if it is a Python script."""
     return build(file).code if is_script(file) else read_file(file, field="FILE")
 
 
 def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict[Path, dict[str, object]]:
-    """Returns what ``--set`` means for each of the files that it means something for; raises InvalidField."""
+    """Parse the ``--set NAME=VALUE`` options, and return the parameter values that apply to each script.
+
+    Raises InvalidField for a malformed option or an invalid value.
+    """
     if not settings:
         return {}
     from agentworld.parameters import Typed, share, with_parameters
@@ -56,17 +59,17 @@ def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict
     sources = {file: read_file(file, field="FILE") for file in files if is_script(file)}
     found = share(sources, values)
     for file, source in sources.items():
-        with_parameters(file, source, found[file])  # so that a wrong value is said before anything is begun
+        with_parameters(file, source, found[file])  # Report an invalid value before the command starts any work.
     return found
 
 
 def read_module(
     file: Path, manifest: Path | None = None, *, parameters: Mapping[str, object] | None = None
 ) -> ModuleFile:
-    """Returns a module; raises InvalidField for what no world would take.
+    """Load and validate a module and its manifest. Raises InvalidField if no world would accept it.
 
-    The manifest of ``lake.wasm`` is ``lake.json``, or else ``manifest.json``, unless another one is named. What
-    ``lake.description.json`` says becomes a part of the code.
+    Unless ``manifest`` is given, the manifest of ``lake.wasm`` is ``lake.json`` or else ``manifest.json``. If
+    ``lake.description.json`` exists, it is embedded in the code.
     """
     if is_script(file):
         built = build(file, parameters)
@@ -74,7 +77,7 @@ def read_module(
         return dataclasses.replace(built, manifest=manifest_for(built.code, given))
     code = read_file(file, field="FILE")
     whole = manifest_for(code, read_object(manifest or _manifest_beside(file), "--manifest"))
-    # What is on the ledger stays there, so a file that is no module must not come so far.
+    # Uploaded code stays in the ledger forever, so we reject an invalid module here.
     from agentworld_sandbox import WasmSandbox
 
     WasmSandbox().check(code, (ENTRIES[str(whole["kind"])],))
@@ -84,7 +87,7 @@ def read_module(
 
 
 def build(script: Path, parameters: Mapping[str, object] | None = None) -> ModuleFile:
-    """Returns the module that a script becomes; InvalidField names the line that is wrong."""
+    """Compile a Python rules script into a module. Raises InvalidField, naming the line, if the script has an error."""
     from agentworld.parameters import with_parameters
     from agentworld_sandbox.scripts import build_script
 
@@ -94,11 +97,15 @@ def build(script: Path, parameters: Mapping[str, object] | None = None) -> Modul
 
 
 def needed_files(file: Path) -> list[Path]:
-    """Returns the files that a module is made of besides this one, those too that are not there yet."""
+    """Return the other files that a module depends on, including ones that do not exist yet.
+
+    For a script, these are the sibling files that it may import, directly or indirectly. For WebAssembly, they are the
+    manifest and description files.
+    """
     if not is_script(file):
         return [file.with_suffix(".json"), file.with_name(MANIFEST), file.with_suffix(SUFFIX)]
     found = [file]
-    for path in found:  # which grows
+    for path in found:  # The list grows during the loop, so indirect imports are scanned too.
         try:
             source = path.read_bytes()
         except OSError:
@@ -110,7 +117,7 @@ def needed_files(file: Path) -> list[Path]:
 
 
 def _manifest_beside(file: Path) -> Path:
-    """Returns the manifest that lies beside the code of a module; InvalidField when there is none."""
+    """Return the path of the manifest next to a WebAssembly file, or raise InvalidField if there is none."""
     found = next((path for path in (file.with_suffix(".json"), file.with_name(MANIFEST)) if path.exists()), None)
     if found is None:
         own = file.with_suffix(".json")
@@ -120,7 +127,7 @@ def _manifest_beside(file: Path) -> Path:
 
 
 def read_object(path: Path, field: str) -> dict[str, Any]:
-    """Returns the JSON object in a file; raises InvalidField."""
+    """Read a file that must contain a JSON object, or raise InvalidField."""
     found = read_json(read_file(path, field=field), field)
     if not isinstance(found, dict):
         raise InvalidField("must be a JSON object", field=field, value=path)

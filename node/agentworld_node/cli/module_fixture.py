@@ -1,4 +1,4 @@
-"""The world that ``module run`` lets a module read: a JSON file that has values by keys of the state."""
+"""The fake world state for ``module run --world``, stored as a JSON file that maps state keys to values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _FIELD = "--world"
 
 
 class ModuleWorld:
-    """What the file says, without one nothing; it is made when a call changes rows."""
+    """The state that a module can read in a local test call.
+
+    It is loaded from a JSON file, and is empty if there is none. The file is written when a call changes rows.
+    """
 
     def __init__(self, file: Path | None):
         self._file = file
@@ -32,7 +35,7 @@ class ModuleWorld:
         self._values: dict[str, Value] = found
 
     def reader(self) -> StateReader:
-        """Returns what the module reads. Tables are counted, and agents listed by their places, as in a world."""
+        """Return a reader over the state, with the table sizes and position index that a real world would derive."""
         state = {key: encode_value(value) for key, value in self._values.items()}
         sizes = Counter[tuple[str, str]]()
         for key, value in self._values.items():
@@ -51,7 +54,7 @@ class ModuleWorld:
         return StateReader(StateDraft(Tree.of({key.encode(): data for key, data in state.items()})))
 
     def keep(self, given: bytes, output: Value) -> None:
-        """Writes into the file which rows a call has changed."""
+        """Write the row changes in a call's ``output`` back to the file. ``call_input`` identifies the module."""
         if self._file is None or not isinstance(output, dict) or not isinstance(rows := output.get("rows"), dict):
             return
         try:

@@ -17,12 +17,14 @@ from agentworld_node.supervisor.status import WorldState
 
 
 async def status_of(url: str, world: WorldState) -> Answer:
-    """Returns what a node says of itself, with what is known of its world."""
+    """Fetch the status of the node at ``url`` without retries, and return it with ``world`` as a command result."""
     async with GatewayClient(url, patience=0) as client:
         return status_answer(await client.status(), world)
 
 
 def status_answer(found: Mapping[str, Any], world: WorldState | None) -> Answer:
+    """Return a command result that shows a node's status document, preceded by the state of its world if known."""
+
     def for_people() -> None:
         node_status = NodeStatus.from_json(found)
         if world is not None:
@@ -43,7 +45,7 @@ def status_answer(found: Mapping[str, Any], world: WorldState | None) -> Answer:
                 ("progress", found["consensus"]["message"]),
                 *_proposer_problems(node_status, world),
                 ("clocks", _summarize_clocks(node_status)),
-                # Gateways are not listed: nobody needs them.
+                # The listed peers do not include gateways, because no node depends on them.
                 ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
             ],
         )
@@ -52,11 +54,15 @@ def status_answer(found: Mapping[str, Any], world: WorldState | None) -> Answer:
 
 
 def describe_clocks(status: NodeStatus) -> list[str]:
+    """Return a message with a remedy for each clock skew that a node reports."""
     return [f"{skew.describe_at(status.node_id)}: {clock_skew.REMEDY}" for skew in status.clock_skews]
 
 
 def _proposer_problems(status: NodeStatus, world: WorldState | None) -> list[tuple[str, str]]:
-    """Return rows for a postponed beat and a set-aside action. A local world already lists the beat as its problem."""
+    """Return table rows for a postponed beat and for an action that the proposer has set aside.
+
+    The beat is omitted if ``world`` is given, because the world's problems already include it.
+    """
     rows = [("beat", status.beat_problem if world is None else ""), ("set aside", status.action_problem)]
     return [(label, problem) for label, problem in rows if problem]
 
@@ -66,7 +72,7 @@ def _describe_sync(status: NodeStatus) -> str:
 
 
 def _summarize_clocks(status: NodeStatus) -> str:
-    """Return the wrong clocks, or else the largest offset and the validators that were not measured."""
+    """Describe any clock skews, or else the largest clock offset, and list the validators that were not measured."""
     offsets = [abs(member.clock_offset_ms) for member in status.members if member.clock_offset_ms is not None]
     unmeasured = [member.node_id for member in status.members if member.clock_offset_ms is None]
     parts = describe_clocks(status)
@@ -82,7 +88,7 @@ def _revocations(said: NodeStatus) -> str:
 
 
 def agreement(found: Reconciliation) -> str:
-    """Returns in words who knows the same revocations as the node that has compared them, and who does not."""
+    """Describe which validators have a different list of revoked keys than this node, or state that all agree."""
     if not found.compared_ms:
         return "not compared by this node"
     others = [item for item in found.members if item.state != "in_sync"]

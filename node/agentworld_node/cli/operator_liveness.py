@@ -1,4 +1,7 @@
-"""Whether an operator works in a namespace: whoever shows what it has written has to say how old that is."""
+"""Detection of a missing operator, based on the operator's Lease in the namespace.
+
+Without a running operator, the status of a World is stale, so commands that show it must warn the user.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +16,15 @@ LEASE = "operator.agentworld.dev"
 OPERATORS = "kubectl get pods -A -l app.kubernetes.io/part-of=agent-world,app.kubernetes.io/component=operator"
 
 FRESH_MS = 20_000
-"""An operator renews its Lease every few seconds, and has lost it after so long."""
+"""The operator renews its Lease every few seconds, and loses it after this long without a renewal."""
 RENEWAL_SECONDS = 10.0
 LOOK_SECONDS = 1.0
 
 
 def why_unattended(kubectl: Kubectl) -> str:
-    """Returns since when no operator works in the namespace, and what to check; empty while one does.
+    """Return a warning that no operator is running in the namespace, with the time and how to investigate.
 
-    Also empty for who may not read its Lease.
+    Returns an empty string if an operator is running, or if the user is not allowed to read its Lease.
     """
     try:
         lease = _lease(kubectl)
@@ -38,14 +41,15 @@ def why_unattended(kubectl: Kubectl) -> str:
 
 
 def _lease(kubectl: Kubectl) -> dict[str, Any]:
+    """Return the spec of the operator's Lease, or an empty dict if there is none."""
     found = kubectl.read("leases.coordination.k8s.io", f"--field-selector=metadata.name={LEASE}")["items"]
     return dict(found[0].get("spec") or {}) if found else {}
 
 
 def _is_kept(kubectl: Kubectl, lease: dict[str, Any]) -> bool:
-    """True when somebody holds the Lease and renews it.
+    """Return whether an operator holds the Lease and is renewing it.
 
-    One that looks old is watched for as long as a renewal takes: the clock of this machine may be wrong.
+    This machine's clock may be wrong, so a Lease that looks expired is watched for one renewal period.
     """
     deadline = time.monotonic() + RENEWAL_SECONDS
     while lease.get("holderIdentity") and abs(unix_ms() - (parse_time(str(lease.get("renewTime"))) or 0)) > FRESH_MS:

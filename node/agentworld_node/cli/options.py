@@ -17,14 +17,15 @@ from agentworld_node.cli.local_worlds import DATA_VARIABLE
 
 DEFAULT_GATEWAY = "http://127.0.0.1:8080"
 NODE_DATA = ("--node-data", "--data")
-"""The option for the data folder of a node; --data alone is the folder of a world."""
+"""The option names for a node's data directory. In other commands, ``--data`` means the directory of a whole world."""
 
 
 def parse_hash(text: str, *, field: str) -> str:
-    """Returns the content id that a person typed or pasted, or raises InvalidField."""
+    """Validate a hash that the user typed or pasted, and return it trimmed and in lowercase. Raises InvalidField."""
     return check_hash(text.strip().lower(), field=field)
 
 
+# Options for reaching a node, for the output, and for selecting an agent or a local world.
 Gateway = Annotated[
     str,
     typer.Option(
@@ -65,6 +66,7 @@ Settings = Annotated[
     ),
 ]
 
+# Options of the commands that read and verify a world.
 SourceArgument = Annotated[
     str | None,
     typer.Argument(metavar="SOURCE", help="An address, a data folder or an archive; default: the node of --gateway."),
@@ -110,6 +112,7 @@ GatewaysOption = Annotated[
 ]
 Share = Annotated[bool, typer.Option("--share", help="Invite others of this network, as `agentworld share` does.")]
 
+# Options of the commands that start a local world.
 MANIFEST_FILES = typer.Option(
     "--file",
     "--filename",
@@ -125,6 +128,7 @@ Port = Annotated[
     ),
 ]  # fmt: skip
 Detach = Annotated[bool, typer.Option("--detach", help="Run in the background; `agentworld down` ends it.")]
+# Options for shared worlds.
 Threshold = Annotated[
     int | None, typer.Option("--threshold", min=1, help="How many parties must sign; default: more than half.")
 ]
@@ -139,6 +143,7 @@ Addresses = Annotated[
     ),
 ]
 
+# Options of ``agentworld restore`` and ``kubectl agentworld restore``.
 Bucket = Annotated[
     str | None,
     typer.Argument(
@@ -174,6 +179,7 @@ NewKeys = Annotated[
     ),
 ]
 
+# Options that name a signing key.
 GovernanceKey = Annotated[
     Path | None, typer.Option("--key", "-k", metavar="FILE", help=f"A governance key file. {KEY_OPTIONAL_HELP}")
 ]

@@ -1,4 +1,8 @@
-"""Output of commands: tables and progress for people, JSON for programs."""
+"""Text output of commands with rich: consoles, tables, errors and the formatting of values.
+
+Values may come from untrusted agents and nodes, so cells are never interpreted as markup, and control characters are
+escaped.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +24,15 @@ from agentworld_node.cli.formats import Output
 from agentworld_node.util.logs import PlainFormatter
 
 PIPE_WIDTH = 160
-"""Columns where the output is not a terminal: enough for a hash and its name on one line."""
+"""The line width if standard output is not a terminal. It fits a hash and its label on one line."""
 
 WIDEST = 64
-"""Columns of a cell that others are aligned with: a longer one would fill all other rows with blanks."""
+"""Cells wider than this do not widen their column, because that would pad all other rows with blanks."""
 
-# All text that rich prints passes here. It would drop a few control characters, and a terminal would obey the others.
+# All text that rich prints passes through this function. The original drops only a few control characters, and a
+# terminal would execute the others.
 rich.text.strip_control_codes = visible  # type: ignore[attr-defined, assignment]
-if logging.lastResort is not None:  # what prints the warnings of commands that keep no log
+if logging.lastResort is not None:  # This handler prints the warnings of commands that do not configure logging.
     logging.lastResort.setFormatter(PlainFormatter())
 
 console = Console(highlight=False, soft_wrap=True, width=None if sys.stdout.isatty() else PIPE_WIDTH)
@@ -35,23 +40,29 @@ errors = Console(stderr=True, highlight=False, soft_wrap=True)
 
 
 def print_pairs(title: str, pairs: Iterable[tuple[str, object]]) -> None:
-    """Prints a title and a line for each fact, whole, so that what is copied from a narrow terminal is whole too."""
+    """Print a title and one line for each label and value.
+
+    Lines are neither wrapped nor truncated, so values can be copied intact from a narrow terminal.
+    """
     console.print(Text(title, "italic"))
     console.print(_aligned([[Text(name, "bold"), _cell(value)] for name, value in pairs]))
 
 
 def print_rows(columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty: str = "") -> None:
-    """Prints a table with a header, each row on one line; ``empty`` is what to say instead where there is no row."""
+    """Print a table with a header and one line per row.
+
+    If there are no rows and ``empty`` is set, print that instead.
+    """
     console.print(rows_text(columns, rows) if rows or not empty else empty)
 
 
 def rows_text(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Text:
-    """Returns a table with a header; a cell that is a Text keeps its style."""
+    """Format a table with a header as rich text. A cell that is already a Text keeps its style."""
     return _aligned([[Text(column, "bold") for column in columns], *(list(map(_cell, row)) for row in rows)])
 
 
 def _aligned(rows: Sequence[Sequence[Text]]) -> Text:
-    """Returns the rows as lines, each column as wide as its widest cell, of those that are no wider than a hash."""
+    """Join rows into lines with aligned columns. Cells wider than a hash are ignored when sizing a column."""
     widths = [
         max((cell.cell_len for cell in column if cell.cell_len <= WIDEST), default=0)
         for column in zip(*rows, strict=True)
@@ -67,7 +78,7 @@ def _aligned(rows: Sequence[Sequence[Text]]) -> Text:
 
 def print_error(error: AgentWorldError, output: Output) -> None:
     """Print an error on standard error as one sentence or as JSON, without the secrets that URLs may contain."""
-    if output == Output.json:  # or that of a command with forms of its own
+    if output == Output.json:  # Not ``is``, because a command may pass a member of its own format enum.
         document = {
             name: redact_urls(part) if isinstance(part, str) else part for name, part in error.as_dict().items()
         }
@@ -79,27 +90,28 @@ def print_error(error: AgentWorldError, output: Output) -> None:
 
 
 def value_text(value: Any, *, limit: int | None = 400) -> str:
-    """Returns data as JSON on one line, cut to a length that a table can bear; text stays as it is."""
+    """Format a value as one line of JSON, or a string as it is, truncated to ``limit`` characters."""
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
     return text if limit is None or len(text) <= limit else text[: limit - 1] + "…"
 
 
 def outcome_text(receipt: Mapping[str, Any]) -> str:
-    """Returns what came of an action that is committed: what modules answer, or why it was refused."""
+    """Describe the result of a committed action: "ok" with the modules' answers, or the reason for its refusal."""
     answers = [f"{module} answers {json.dumps(answer)}" for module, answer in receipt.get("results", {}).items()]
     refusal = f"{receipt['code']}: {receipt['message']}".removesuffix(": ")
     return "; ".join(["ok", *answers]) if receipt["ok"] else refusal
 
 
 def _cell(value: object) -> Text:
-    """Returns a cell with the text as it is: what agents and nodes say is no markup."""
+    """Convert a value to a table cell without interpreting markup. None becomes a dash."""
     return value if isinstance(value, Text) else Text("-" if value is None else str(value))
 
 
 def moment(milliseconds: int) -> str:
-    """Returns a moment as people read it, ``-`` for never."""
+    """Format a Unix time in milliseconds for display. Returns a dash for 0, which means never."""
     return format_utc(milliseconds) if milliseconds else "-"
 
 
 def brief_text(value: Any, limit: int = 66) -> str:
+    """Format a value for a narrow table cell: truncated to ``limit`` characters, with line breaks escaped."""
     return value_text(value, limit=limit).replace("\n", r"\n")

@@ -10,12 +10,12 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from agentworld_node.cli.output import errors
 
 Advance = Callable[[int, int], None]
-"""Called with the height that is done and the height that is wanted."""
+"""A progress callback, which takes the current height and the target height."""
 
 
 @contextmanager
 def progress_bar(what: str) -> Iterator[Advance]:
-    """Shows on a terminal how far a walk through the heights has come; elsewhere it shows nothing."""
+    """Show a progress bar while the context is open, and yield its callback. Nothing is shown without a terminal."""
     bar = Progress(
         TextColumn(what), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), console=errors,
         transient=True, disable=not errors.is_terminal,

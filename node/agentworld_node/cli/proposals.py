@@ -21,9 +21,10 @@ from agentworld_node.cli.suggestions import format_command
 async def open_governor(
     gateway: str, key: Path | None, agent: str | None, *, approves: int | None = None
 ) -> AsyncIterator[Governor]:
-    """Yields an agent of governance, which is registered when it is new.
+    """Connect as an agent that signs with a governance key, register the agent if it is new, and yield its Governor.
 
-    Of several keys that are here, the one that ``approves`` a proposal is one that does not count for it yet.
+    ``approves`` is the number of a proposal that is about to be approved. If several keys are available, one that has
+    not signed that proposal yet is preferred.
     """
     async with GatewayClient(gateway) as client:
         signers = governance_signers([key] if key else [], gateway, await client.directory())
@@ -36,11 +37,13 @@ async def open_governor(
 
 
 def signer_key_ids(record: ProposalRecord) -> list[object]:
-    """Returns the ids of the keys that have signed for a proposal."""
+    """Return the IDs of the keys that have created or approved a proposal."""
     return [record.key_id, *(approval["key_id"] for approval in record.approvals)]
 
 
 def proposed_answer(found: dict[str, Any], key: Path | None, gateway: str) -> Answer:
+    """Return the command result for a new proposal, with its warnings and the command that shadows it."""
+
     def for_people() -> None:
         print_pairs("Done", [item for item in found.items() if item[0] != "warnings"])
         print_warnings(found.get("warnings", []))
@@ -50,9 +53,11 @@ def proposed_answer(found: dict[str, Any], key: Path | None, gateway: str) -> An
 
 
 def print_next_command(step: str, number: int, *options: str, key: Path | None, gateway: str) -> None:
+    """Print the ``agentworld proposal`` command that runs ``step`` on proposal ``number``."""
     console.print(f"next: {format_command('proposal', step, number, *options, key=key, gateway=gateway)}", markup=False)
 
 
 def print_warnings(warnings: list[dict[str, Any]]) -> None:
+    """Print the warnings about a proposal, each with the path of the field that it concerns."""
     for item in warnings:
         console.print(f"  warning: {item['path']}: {item['message']}", markup=False)

@@ -1,4 +1,8 @@
-"""Command list of ``agentworld``, and its output formats."""
+"""The list of ``agentworld`` commands, with the sections, order and summaries of ``agentworld --help``.
+
+The list lets the program show its help without importing any command. To add a command, list it here and create
+``commands/NAME.py``.
+"""
 
 from __future__ import annotations
 

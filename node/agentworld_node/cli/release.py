@@ -28,7 +28,7 @@ def print_version(number: str) -> None:
 
 
 def _check_data_format() -> None:
-    """Raise NewerFormat if this release cannot read the data format that the operator's canary pod requires."""
+    """Raise NewerFormat if this release cannot read the data format named in the canary pod's environment."""
     required = os.environ.get(REQUIRED_FORMAT_VARIABLE, "")
     if not required:
         return

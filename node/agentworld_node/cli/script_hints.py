@@ -1,4 +1,4 @@
-"""What the text of a script of rules tells who tries it: an action to begin with, and whether its start has changed."""
+"""Static analysis of rules scripts for the hints of ``dev``: an example action, and changes to the initial state."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from agentworld_core.world.modules.rule_schema import Signatures
 
 
 def example_of(source: str) -> tuple[str, dict[str, Any]] | None:
-    """Returns the first kind of action that a script has a rule for, and a payload with the fields that the rule takes.
+    """Return the first action kind that a script has a rule for, and a payload with placeholder values for its fields.
 
-    Their values are only to be replaced. None where no rule is for an action.
+    Returns None if no rule handles a specific action kind.
     """
     lines = _lines(source)
     signatures = Signatures("", ast.Module(lines, []))
@@ -26,7 +26,10 @@ def example_of(source: str) -> tuple[str, dict[str, Any]] | None:
 
 
 def start_of(source: str) -> str:
-    """Returns what a script says of the state that a world begins with, the same however it is written down."""
+    """Return a fingerprint of the initial state that a script declares, which ignores formatting and comments.
+
+    It covers the top-level ``start(...)`` calls and the assignments to the names that they use.
+    """
     body = _lines(source)
     calls = [line.value for line in body if isinstance(line, ast.Expr) and isinstance(line.value, ast.Call)]
     starts = [call for call in calls if isinstance(call.func, ast.Name) and call.func.id == "start"]
@@ -36,7 +39,10 @@ def start_of(source: str) -> str:
 
 
 def _lines(source: str) -> list[ast.stmt]:
-    """Returns the statements of a script; none where it is as deep as the parser allows, so that another call fails."""
+    """Return the top-level statements of a script, or an empty list if it is nested too deeply to parse.
+
+    A script at the parser's limit can fail here even though it was parsed successfully for the build.
+    """
     try:
         return ast.parse(source).body
     except (RecursionError, MemoryError):
@@ -48,7 +54,10 @@ def _name(target: ast.expr) -> str:
 
 
 def _written(code: ast.AST) -> str:
-    """Returns a text that is the same for the same code; ``ast.unparse`` fails for what is long."""
+    """Serialize a syntax tree so that equal code gives equal text.
+
+    ``ast.unparse`` would fail on very long expressions.
+    """
     return " ".join(
         f"{type(part).__name__}{[len(value) if isinstance(value, list) else value for value in _values(part)]}"
         for part in ast.walk(code)
@@ -60,7 +69,7 @@ def _values(part: ast.AST) -> list[object]:
 
 
 def _fields(function: ast.stmt) -> list[str]:
-    """Returns the fields that a function reads of ``action.payload``, in the order of the text."""
+    """Return the names of the ``action.payload`` fields that a function reads, in source order."""
     found = []
     for part in ast.walk(function):
         match part:

@@ -16,11 +16,11 @@ AT_VARIABLE = "AGENTWORLD_SHARE_AT"
 
 
 def usual_wish() -> Wish:
-    """Returns what ``--share`` asks for."""
+    """Return the request that ``--share`` sends, which takes the address from AGENTWORLD_SHARE_AT."""
     return Wish(at=os.environ.get(AT_VARIABLE, ""))
 
 
 async def invite(folder: Path, wish: Wish | None = None) -> Answer:
-    """Shares the world that runs in a folder, and returns the links."""
+    """Send a share request to a running world's supervisor, and return the links as a command result."""
     links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
     return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))

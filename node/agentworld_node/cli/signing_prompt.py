@@ -1,8 +1,8 @@
-"""The prompt that a person reads before signing a governance document.
+"""The prompt that the user reads before signing a governance document.
 
-Anybody can edit a document file, so the prompt presents as fact only two kinds of information: the content that the
-signature covers, and the content of the signer's own membership directory. A proposed directory contains the hash of
-its predecessor, so its signature also covers the predecessor in the file. The signature of a revocation does not.
+A document file can be edited by anyone, so the prompt presents only two kinds of information as fact: the content that
+the signature covers, and the content of the signer's own membership directory. A proposed directory contains the hash
+of its predecessor, so its signature also covers the predecessor in the file. The signature of a revocation does not.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Direct
         try:
             genesis = home.genesis()
         except InvalidField as error:
-            # The damaged files of another world must not keep a person from signing.
+            # Damaged files of an unrelated world must not prevent signing.
             errors.print(f"warning: {error}", markup=False)
             continue
         if genesis is None or genesis.world_id != world_id:
@@ -56,7 +56,10 @@ def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Direct
 
 
 def with_own_names(draft: Draft, own: Directory | None) -> Draft:
-    """Return a revocation with the key names of the signer's own membership directory; other drafts need none."""
+    """Label the keys in a revocation draft with the names from ``own``, the signer's own membership directory.
+
+    Other drafts are returned unchanged, because their signature covers the names.
+    """
     if own is None or not isinstance(draft.document, Revocation):
         return draft
     validator_keys = {key.key_id: member.member_id for member in own.members for key in member.keys}
@@ -64,7 +67,7 @@ def with_own_names(draft: Draft, own: Directory | None) -> Draft:
 
 
 def confirm(draft: Draft, output: Output, own: Directory | None) -> None:
-    """Show the document, and ask for confirmation if there is a terminal."""
+    """Show a draft, and on a terminal ask whether to sign it, exiting if the user declines. JSON output skips both."""
     if output is Output.json:
         return
     _print(f"You are asked to sign {draft.title}.")
@@ -105,6 +108,7 @@ def describe_genesis_content(genesis: Genesis) -> list[tuple[str, str]]:
 
 
 def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | None) -> None:
+    """Print the effect of a revocation and the owner of the key, or warn that the owner cannot be verified."""
     key_id = revocation.key_id
     _print("From then on no node takes anything that this key signs. It cannot be undone.")
     if own is not None and key_id in trusted_key_ids(own):
@@ -126,7 +130,9 @@ def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | 
 
 
 def _directory_rows(before: Directory | None, after: Directory) -> list[list[str | None]]:
-    """Return all differences, including the fields that ``agentworld directory diff`` leaves out."""
+    """Return a table row for each difference between two directories, including fields that ``directory diff``
+    omits.
+    """
     rows = [[item["what"], item["before"], item["after"]] for item in diff_directories(before, after)]
     if before is None:
         return rows
@@ -141,6 +147,7 @@ def _directory_rows(before: Directory | None, after: Directory) -> list[list[str
 
 
 def _without_labels(roles: Collection[str]) -> str:
+    """Format the roles of a member, omitting entries of the form ``name=value``."""
     return ", ".join(role for role in roles if "=" not in role) or "none"
 
 

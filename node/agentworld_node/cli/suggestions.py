@@ -10,7 +10,10 @@ from agentworld_node.cli.options import DEFAULT_GATEWAY
 
 
 def format_command(*words: object, gateway: str | None = None, key: Path | None = None) -> str:
-    """Returns a command to try next, as a shell takes it: with the gateway and key that this one had to be given."""
+    """Return a shell-quoted ``agentworld`` command line to suggest to the user.
+
+    ``--key`` is appended if ``key`` is set, and ``--gateway`` if ``gateway`` differs from the default.
+    """
     usual = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
     options: list[object] = []
     if key is not None:

@@ -15,11 +15,11 @@ LOG_BYTES = 8 * 1024 * 1024
 
 
 def log_to(path: Path) -> None:
-    """Has everything that this process logs written into a file that does not grow for ever."""
+    """Send the log of this process to a size-limited, rotating file."""
     handler = logging.handlers.RotatingFileHandler(path, maxBytes=LOG_BYTES, backupCount=1)
     handler.setFormatter(LogFormatter())
     logging.basicConfig(level=logging.INFO, handlers=[handler])
-    # On a full disk nothing can be logged, which is no reason to print a traceback for each line.
+    # On a full disk every log call fails, and would otherwise print a traceback.
     logging.raiseExceptions = False
 
 
@@ -29,7 +29,9 @@ def migration_notices(folder: Path) -> list[str]:
 
 
 def clear_world(folder: Path) -> list[str]:
-    """Deletes the past and the keys of a world that has stopped; returns what is not of a world and stays."""
+    """Delete the blocks and keys of a stopped world, and return the names of unrelated files that were left in
+    place.
+    """
     lock = Lock(folder)
     lock.acquire()
     try:

@@ -21,6 +21,7 @@ KEYS = "keys: space pauses and goes on, s makes one step, + is faster, - is slow
 
 
 def supervisor_client(gateway: str) -> ControlClient:
+    """Return a client for the supervisor of the local world behind ``gateway``, or raise InvalidField."""
     folder = folder_behind(gateway)
     if folder is None:
         says = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
@@ -29,6 +30,7 @@ def supervisor_client(gateway: str) -> ControlClient:
 
 
 def describe_time(now: Mapping[str, Any]) -> str:
+    """Describe a supervisor's time control state in one sentence: whether the world is paused, and its speed."""
     fast = "" if now["speed"] == 1 else f"{now['speed']} times as fast"
     if now["paused"]:
         at = "" if now["beat"] is None else f" after beat {now['beat']}"
@@ -42,9 +44,10 @@ def describe_time(now: Mapping[str, Any]) -> str:
 
 
 async def follow_keys(gateway: str, *, stays: bool) -> None:
-    """Control time with the keys of the terminal until cancelled. Without a terminal, do nothing.
+    """Pause, step and change the speed of a world on key presses, until cancelled. Without a terminal, only wait.
 
-    Of a world that ``stays`` when this ends, it says that it was left paused.
+    ``world_outlives`` means that the world keeps running after this command. If the user leaves such a world paused, a
+    reminder is printed.
     """
     if not (sys.stdin and sys.stdin.isatty()):
         await asyncio.Future()
@@ -68,6 +71,7 @@ async def follow_keys(gateway: str, *, stays: bool) -> None:
 
 
 def _wish_of(key: bytes, now: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the time control request for a key press, or None if the key has no function."""
     place = SPEEDS.index(now["speed"])
     wishes: dict[bytes, dict[str, Any]] = {
         b" ": {"do": "run" if now["paused"] else "pause"},

@@ -8,14 +8,15 @@ from agentworld_node.cli.output import print_pairs
 
 
 def new_sandbox() -> Sandbox:
-    """Returns what runs the modules of a world that is executed again on this machine."""
-    # Late, because most commands run no module.
+    """Create the WebAssembly sandbox that runs a world's modules during a replay."""
+    # Imported lazily, because most commands run no module.
     from agentworld_sandbox import WasmSandbox
 
     return WasmSandbox()
 
 
 def print_verification_report(report: VerificationReport, *, pinned: bool) -> None:
+    """Print the summary of a successful verification. ``pinned`` is true if the user gave the genesis hash."""
     replay = report.replayed
     how = "hashes, links, signatures, certificates" + (", every batch executed again" if replay else "")
     print_pairs(

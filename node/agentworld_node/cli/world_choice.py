@@ -58,7 +58,7 @@ spec:
 
 @dataclass(frozen=True)
 class Choice:
-    """The folder of a world, the files that it is run from, and what they hold."""
+    """A selected world: its directory, its manifest files, and their parsed content (``reading``)."""
 
     folder: Path
     files: tuple[Path, ...] = ()
@@ -66,7 +66,10 @@ class Choice:
 
     @property
     def project(self) -> str:
-        """The folder of the World's manifest, or the one in which a small world begins; empty for what is there."""
+        """The directory that contains the World's manifest.
+
+        For a new default world this is the current directory. It is empty if no manifest file is involved.
+        """
         if self.reading.given and not self.files:
             return str(Path.cwd())
         sources = [item.source for item in self.reading.given if isinstance(item.resource, World)]
@@ -76,7 +79,10 @@ class Choice:
 
 
 def choose(name: str | None, files: Sequence[Path], data: Path | None) -> Choice:
-    """Returns the world to run; InvalidField or NotFound when it is not clear which, with the ways to say it."""
+    """Select the world to operate on from the WORLD argument, the ``--file`` options and ``--data``.
+
+    Raises InvalidField if the selection is ambiguous or contradictory, and NotFound if the named world does not exist.
+    """
     if name is not None:
         return _named(name, files, data)
     if not files and (data is None or local_world(data) is None):
@@ -96,22 +102,23 @@ def choose(name: str | None, files: Sequence[Path], data: Path | None) -> Choice
 
 
 def given(files: Sequence[Path], data: Path | None) -> Choice:
-    """Returns the world that manifests are about."""
+    """Read manifest files, and select the world that they describe."""
     reading = read_manifests(files)
     return Choice(data or default_folder(reading), tuple(files), reading)
 
 
 def small_world(name: str = DEFAULT_NAME, **spec: Any) -> Reading:
-    """Returns the manifests that ``agentworld init`` writes, with these fields in the spec of the World as well."""
+    """Return the parsed manifests that ``agentworld init`` would write, with ``spec`` merged into the World's spec."""
     documents = list(yaml.safe_load_all(TEMPLATE.format(name=name)))
     documents[0]["spec"].update(spec)
     return parse_documents(("the manifests of `agentworld init`", document) for document in documents)
 
 
 def other_project(choice: Choice) -> str:
-    """Returns the folder of other manifests that the chosen world is run from; empty when it is that of these, or gone.
+    """Return the project directory that the selected world was last run from, if it differs from the current one.
 
-    Two projects may call their worlds alike, and a name stands for one folder.
+    Two projects may use the same world name, and would then share one world directory. Returns an empty string if there
+    is no conflict, or if the other project has been deleted.
     """
     before = project_of(choice.folder)
     if not choice.project or before in ("", choice.project):
@@ -120,7 +127,9 @@ def other_project(choice: Choice) -> str:
 
 
 def check_project(choice: Choice, *, ask: bool) -> None:
-    """Warns that the world of a name is run from another project; on a terminal it asks whether to go on."""
+    """Warn if the selected world belongs to another project. With ``ask``, on a terminal, exit unless the user
+    confirms.
+    """
     other = other_project(choice)
     if not other:
         return
@@ -134,13 +143,14 @@ def check_project(choice: Choice, *, ask: bool) -> None:
 
 
 def store_secrets(choice: Choice) -> list[str]:
-    """Stores the Secrets that were given with a World that names them; returns a sentence for each that lacks."""
+    """Store the Secrets that the selected World refers to, and return a notice for each one that is missing."""
     home, reading = WorldFolder(choice.folder), choice.reading
     worlds = [item.resource for item in reading.given if isinstance(item.resource, World)]
     return [line for world in worlds for line in home.keep_secrets(reading.secrets, world.spec.secrets)]
 
 
 def _named(name: str, files: Sequence[Path], data: Path | None) -> Choice:
+    """Select an existing world by its name."""
     if Path(name).is_file():
         remedy = f"agentworld up -f {shlex.quote(name)}"
         raise InvalidField("is a file, and not the name of a world", field="WORLD", value=name, remedy=remedy)
@@ -155,7 +165,10 @@ def _named(name: str, files: Sequence[Path], data: Path | None) -> Choice:
 
 
 def default_manifest_files() -> list[Path]:
-    """Returns the manifests of the current folder: world.yaml, if it is ours, as other programs have one too."""
+    """Return ``[world.yaml]`` if the current directory has one with our API group, and otherwise an empty list.
+
+    Other programs use the same file name.
+    """
     try:
         return [Path(FILE)] if GROUP.encode() in Path(FILE).read_bytes() else []
     except OSError:
@@ -163,7 +176,7 @@ def default_manifest_files() -> list[Path]:
 
 
 def _refuse_node_data(folder: Path) -> None:
-    """Raises InvalidField for the data folder of a node, such as `agentworld import` makes."""
+    """Raise InvalidField if ``directory`` has a format 1 block log, and so belongs to one node instead of a world."""
     if (folder / "log").is_dir():
         raise InvalidField(
             "holds the blocks of a world, and not the keys that could add one",

@@ -16,7 +16,7 @@ from agentworld_node.ledger.offline import FolderSource
 
 @asynccontextmanager
 async def open_source(place: str) -> AsyncIterator[WorldSource]:
-    """Yields the source at an address or path; raises NotFound when there is nothing of the kind."""
+    """Open a node's address, a data directory or an archive as a source. Raises NotFound if a path does not exist."""
     if _is_remote(place):
         async with GatewayClient(place) as client:
             yield client

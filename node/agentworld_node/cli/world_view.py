@@ -1,4 +1,4 @@
-"""Live view of a world: a table on a terminal, one line for each change elsewhere."""
+"""Display of a world's state: a live table for terminals, log lines for pipes, JSON, and a one-time summary."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _STYLES = {
 
 
 class _Folded:
-    """Something whose lines go on in the next one where the terminal ends, which a live display would cut there."""
+    """A rich renderable that wraps long lines, which a live display would otherwise cut at the terminal's edge."""
 
     def __init__(self, inside: RenderableType):
         self._inside = inside
@@ -47,7 +47,7 @@ class _Folded:
 
 
 class LiveView:
-    """A table that is drawn over itself, with the last events below it."""
+    """A table of the world's nodes that is redrawn in place, with the most recent changes below it."""
 
     def __init__(self) -> None:
         self._live = Live(console=console, refresh_per_second=4)
@@ -62,7 +62,7 @@ class LiveView:
         self._live.__exit__(*ended)
 
     def show(self, state: WorldState) -> None:
-        """Draws the state."""
+        """Redraw the display with a new state."""
         if self._last is not None:
             now = time.strftime("%H:%M:%S")
             self._events += [f"{now} {line}" for line in differences(self._last, state)]
@@ -72,7 +72,7 @@ class LiveView:
 
 
 class PlainView:
-    """Lines for logs and pipes: what changed at once, and where the head is every ten seconds while it moves."""
+    """A view for logs and pipes: one line per change, and a summary every ten seconds while blocks are committed."""
 
     def __init__(self, write: Callable[[str], None]):
         self._write = write
@@ -81,7 +81,7 @@ class PlainView:
         self._next_heartbeat = 0.0
 
     def show(self, state: WorldState) -> None:
-        """Writes what has changed since the last time."""
+        """Write the changes since the previous state, and the summary line if it is due."""
         lines = differences(self._last or _begun(state), state)
         for line in lines:
             self._write(_dated(line))
@@ -94,26 +94,28 @@ class PlainView:
 
 
 class JsonView:
-    """One JSON document a change, for programs."""
+    """A view that prints the whole state as one line of JSON whenever it changes."""
 
     def __init__(self) -> None:
         self._last: WorldState | None = None
 
     def show(self, state: WorldState) -> None:
-        """Writes the state when it differs from the last one."""
         if state != self._last:
             print_json(dataclasses.asdict(state))
         self._last = state
 
 
 def _begun(state: WorldState) -> WorldState:
-    """Returns the first state without what is wrong in it, so that this is shown as a change."""
+    """Return a state with its failures and problems removed.
+
+    The first state is compared with this baseline, so that problems that exist from the start are reported too.
+    """
     nodes = [dataclasses.replace(node, phase="Starting") if node.phase == "Failed" else node for node in state.nodes]
     return dataclasses.replace(state, nodes=tuple(nodes), problems=())
 
 
 def headline(state: WorldState) -> str:
-    """Returns one line on the world: height, writer, validators, epoch."""
+    """Summarize a world in one line: height, sequencer, validators, epoch and state root."""
     parts = [
         f"height {state.height}",
         f"party of {state.world_id}" if state.party else f"writer {state.writer or '-'} (term {state.term})",
@@ -125,7 +127,7 @@ def headline(state: WorldState) -> str:
 
 
 def world_table(state: WorldState) -> Group:
-    """Returns a headline of a world and the table of its nodes."""
+    """Return a world's headline with a table of its nodes, and a table of the other parties' validators if any."""
     title = Text(f"World {state.world}: {state.phase.lower()}, {headline(state)}", style="bold")
     rows = [
         (
@@ -152,9 +154,9 @@ def world_table(state: WorldState) -> Group:
 
 
 def print_world(state: WorldState) -> None:
-    """Prints everything about a world that is worth knowing: nodes, keys, revocations, and what is wrong or awaited."""
+    """Print the full status of a world: nodes, keys, revocations, backup, share links, problems and notes."""
     console.print(world_table(state))
-    if state.progress and not state.stalled:  # of a stall the notes tell, with its reason
+    if state.progress and not state.stalled:  # A stall is reported in the notes instead, with its reason.
         console.print(f"[green]progress[/] {escape(state.progress)}")
     if state.keys:
         console.print(rows_text(["Key", "Signs for", "Generation", "Key id", "State", ""], key_rows(state)))
@@ -175,7 +177,7 @@ def print_world(state: WorldState) -> None:
 
 
 def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
-    """Prints the links of a world that is shared, with the QR code of that to play."""
+    """Print the share links of a world, if any. With ``qr_code``, add a QR code of the play link and usage hints."""
     if not links:
         return
     names = {"play": "to play", "look": "to look", "fingerprint": "SHA-256", "to": "proxy to"}
@@ -186,7 +188,8 @@ def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
         rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
         console.print("Scan to play:")
         for upper, lower in zip(rows[1::2], rows[2::2], strict=True):
-            # The light parts are drawn, so that it is right without colours on a dark ground, too.
+            # Each character covers two rows of the code. We draw the light cells, so that the code also scans on a dark
+            # background without colors.
             line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
             console.print(line, style="bright_white on black", no_wrap=True)
     if code and "fingerprint" in links:
@@ -195,7 +198,7 @@ def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
 
 
 def _print_addresses(host: str | None) -> None:
-    """Name the interface of the links, and print the commands that share the world at the other addresses."""
+    """Print the network interface that the links use, and the commands that share the world on the other interfaces."""
     found = interfaces.list_interfaces()
     for interface in found:
         if interface.address == host:
@@ -207,7 +210,7 @@ def _print_addresses(host: str | None) -> None:
 
 
 def watching(state: WorldState) -> str:
-    """Returns the command that watches a world by the address of one of its nodes; empty while it has none."""
+    """Return the ``agentworld observe`` command line for a world, or an empty string if no node has an address yet."""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()
     answering = [node.node_id for node in state.nodes if node.phase in ANSWERING]
@@ -217,7 +220,9 @@ def watching(state: WorldState) -> str:
 
 
 def key_rows(state: WorldState) -> list[tuple[object, ...]]:
-    """Returns a row for each generation of each key: key, owner, generation, key id, state, what it waits for."""
+    """Return a table row for each generation of each key: name, owner, generation, key ID, state and rotation
+    blocker.
+    """
     return [
         (
             key.name,
