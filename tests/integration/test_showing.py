@@ -20,7 +20,7 @@ from agentworld_client import keys
 from agentworld_client.agent import connect
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import NotAvailable
-from agentworld_node.cli.world_view import watching
+from agentworld_node.cli.world_view import observe_command
 from tests.browser import Chromium, page
 from tests.integration.worlds import CLI, LocalWorld, run_cli, until, world
 
@@ -142,7 +142,7 @@ async def test_the_address_of_an_observer_shows_the_world(tmp_path: Path, more: 
         state = await local.up()
         async with connect(state.gateway, key=keys.generate(), agent="ada") as ada:
             await ada.register()
-        async with running(*watching(state).split()[1:], *more) as process:
+        async with running(*observe_command(state).split()[1:], *more) as process:
             while b"is served on" not in (line := await process.stderr.readline()):
                 assert line
             await seen.open(line.decode().partition(";")[0].split()[-1])

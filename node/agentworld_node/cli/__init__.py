@@ -21,11 +21,11 @@ def main(name: str = "agentworld") -> None:
         if (explained := explain_import_error(error)) is None:
             raise
         sys.exit(f"error ({explained.code}) {explained}")
-    except SystemExit as end:
-        if "obstore" in sys.modules and isinstance(end.code, int):
+    except SystemExit as system_exit:
+        if "obstore" in sys.modules and isinstance(system_exit.code, int):
             # A thread of obstore aborts the process if it runs during interpreter shutdown, so we skip the shutdown.
             sys.stdout.flush()
-            os._exit(end.code)
+            os._exit(system_exit.code)
         raise
 
 
@@ -57,9 +57,9 @@ def _main(name: str) -> None:
             stream.reconfigure(errors="backslashreplace")
     need_extra("node", "typer", "rich", "wasmtime")
     if name == "agentworld" and sys.argv[1:2] == ["node"]:
-        from agentworld_node.cli.foreground import run_plain_words
+        from agentworld_node.cli.foreground import try_run_node_directly
 
-        if run_plain_words(sys.argv[1:]):
+        if try_run_node_directly(sys.argv[1:]):
             return
     from agentworld_node.cli.app import main as run
 

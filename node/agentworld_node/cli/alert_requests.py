@@ -14,15 +14,15 @@ from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer, sign
-from agentworld_node.cli.local_worlds import local_worlds, node_url, world_behind
+from agentworld_node.cli.local_worlds import local_worlds, node_url, world_state_for_gateway
 from agentworld_node.keyring import KeyFolder
 from agentworld_node.supervisor.status import ANSWERING
 
-POD_KEYS = Path("/etc/agentworld/keys")
+POD_KEY_DIR = Path("/etc/agentworld/keys")
 """The directory in which a validator's pod mounts its keys."""
 
 
-async def validator_urls(node: str | None, gateway: str, *, silent: bool = False) -> list[str]:
+async def validator_urls(node: str | None, gateway: str, *, include_unresponsive: bool = False) -> list[str]:
     """Return the URLs of the validators that a command applies to.
 
     This is the URL of ``node`` if it is set, else those of the validators of the local world behind ``gateway``, else
@@ -30,20 +30,20 @@ async def validator_urls(node: str | None, gateway: str, *, silent: bool = False
     """
     if node is not None:
         return [await node_url(node)]
-    world = await world_behind(gateway)
+    world = await world_state_for_gateway(gateway)
     nodes = [item for item in (() if world is None else world.nodes) if item.kind == "validator" and item.url]
-    return [item.url for item in nodes if silent or item.phase in ANSWERING] or [gateway]
+    return [item.url for item in nodes if include_unresponsive or item.phase in ANSWERING] or [gateway]
 
 
 async def fetch_validator_status(url: str) -> NodeStatus:
     """Return the status of the node at ``url``, or raise NotFound if it is not a validator."""
     async with GatewayClient(url) as client:
-        said = NodeStatus.from_json(await client.status())
-        if "validator" not in said.roles:
+        status = NodeStatus.from_json(await client.status())
+        if "validator" not in status.roles:
             names = ", ".join(member.member_id for member in (await client.directory()).members)
             remedy = f"ask a validator: {names}"
-            raise NotFound("only validators raise alerts", field="gateway", value=said.node_id, remedy=remedy)
-        return said
+            raise NotFound("only validators raise alerts", field="gateway", value=status.node_id, remedy=remedy)
+        return status
 
 
 async def send_alerts_command(
@@ -54,12 +54,12 @@ async def send_alerts_command(
     The command is signed with the validator's own key, which is read from ``key`` or found on this machine. ``letters``
     are the numbers of the dead letters that it applies to.
     """
-    said = await fetch_validator_status(url)
+    status = await fetch_validator_status(url)
     async with GatewayClient(url) as client:
-        signer = _signer(said.node_id, await client.directory(), key)
-        order = AlertsCommand(
-            world_id=said.world_id,
-            node_id=said.node_id,
+        signer = _load_node_signer(status.node_id, await client.directory(), key)
+        request = AlertsCommand(
+            world_id=status.world_id,
+            node_id=status.node_id,
             action=action,
             letters=letters,
             term=0,
@@ -69,17 +69,17 @@ async def send_alerts_command(
             key_id=signer.key_id,
             signature=b"",
         )
-        return await client.command_alerts(sign(order, signer))
+        return await client.command_alerts(sign(request, signer))
 
 
-def _signer(node_id: str, directory: Directory, key: Path | None) -> Ed25519Signer:
+def _load_node_signer(node_id: str, directory: Directory, key: Path | None) -> Ed25519Signer:
     """Return a signing key of a validator: from the file ``key``, a local world, or the validator's pod."""
     if key is not None:
         return key_files.load(key)
     member = find_member(directory, node_id)
-    folders = [world.folder / "nodes" / node_id / "keys" for world in local_worlds()]
-    for folder in (*folders, POD_KEYS):
-        signer = KeyFolder(folder).choose(member.keys) if member is not None and folder.is_dir() else None
+    key_dirs = [world.folder / "nodes" / node_id / "keys" for world in local_worlds()]
+    for key_dir in (*key_dirs, POD_KEY_DIR):
+        signer = KeyFolder(key_dir).choose(member.keys) if member is not None and key_dir.is_dir() else None
         if signer is not None:
             return signer
     remedy = f"run this in the pod of {node_id}, or give --key with one of its signing keys"

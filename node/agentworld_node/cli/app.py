@@ -31,7 +31,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from agentworld_node.cli.error_handler import guarded
 from agentworld_node.cli.formats import Output, print_json
-from agentworld_node.cli.local_worlds import explain_silence
+from agentworld_node.cli.local_worlds import explain_unreachable
 from agentworld_node.cli.options import OutputOption
 from agentworld_node.cli.registry import MODULES, SECTIONS
 from agentworld_node.cli.release import checked_version, print_version
@@ -52,8 +52,11 @@ class Command(TyperCommand):
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the parts of the usage line after the command name, with optional arguments in brackets."""
-        words = [param for param in self.get_params(ctx) if param.param_type_name == "argument"]
-        return ["[OPTIONS]", *(f"{word.metavar}" if word.required else f"[{word.metavar}]" for word in words)]
+        arguments = [param for param in self.get_params(ctx) if param.param_type_name == "argument"]
+        return [
+            "[OPTIONS]",
+            *(f"{argument.metavar}" if argument.required else f"[{argument.metavar}]" for argument in arguments),
+        ]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         """Write the help sections for arguments and options, omitting the legacy names of options."""
@@ -61,14 +64,14 @@ class Command(TyperCommand):
         for param in self.get_params(ctx):
             if (row := param.get_help_record(ctx)) is not None:
                 name, text = row
-                for former in [word for word in param.opts if word.startswith("--")][1:]:
-                    name = name.replace(f", {former}", "", 1)
+                for legacy_name in [flag for flag in param.opts if flag.startswith("--")][1:]:
+                    name = name.replace(f", {legacy_name}", "", 1)
                 is_option = param.param_type_name == "option"
                 rows[param.param_type_name].append((name if is_option else str(param.metavar), text))
-        for kind, found in rows.items():
-            if found:
+        for kind, section_rows in rows.items():
+            if section_rows:
                 with formatter.section(f"{kind.capitalize()}s"):
-                    formatter.write_dl(found)
+                    formatter.write_dl(section_rows)
 
 
 class Group(TyperGroup):
@@ -94,17 +97,17 @@ class Group(TyperGroup):
             formatter.write_dl([(name, command.get_short_help_str(1000)) for name, command in listed if command])
 
 
-class Commands(Group):
+class LazyGroup(Group):
     """The root group, which imports the module of a command only when that command runs.
 
     For help and shell completion, each command is represented by a stub with the summary from the registry.
     """
 
     def __init__(self, *, commands: Any = None, **settings: Any):
-        listed = {
+        stubs = {
             name: TyperCommand(name, help=summary) for section in SECTIONS.values() for name, summary in section.items()
         }
-        super().__init__(commands={**listed, **(commands or {})}, **settings)
+        super().__init__(commands={**stubs, **(commands or {})}, **settings)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Import the module of the requested command, and replace its stub with the real command."""
@@ -127,7 +130,7 @@ class Commands(Group):
 
 app = typer.Typer(
     name="agentworld",
-    cls=Commands,
+    cls=LazyGroup,
     epilog=_EPILOG,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
@@ -168,10 +171,10 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
         signature = inspect.signature(function, eval_str=True)
 
         @functools.wraps(function)
-        def run(**given: Any) -> None:
-            output = given["output"] if "output" in signature.parameters else given.pop("output")
+        def run(**arguments: Any) -> None:
+            output = arguments["output"] if "output" in signature.parameters else arguments.pop("output")
             try:
-                answer = function(**given)
+                answer = function(**arguments)
                 if inspect.iscoroutine(answer):
                     import asyncio
 
@@ -190,13 +193,13 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
             raise typer.Exit(answer.exit_code)
 
         for parameter in signature.parameters.values():
-            _name_value(parameter)
+            _set_default_metavar(parameter)
         # Make all parameters keyword-only. typer passes keywords anyway, and a required parameter may then follow an
         # optional one.
         keyword = inspect.Parameter.KEYWORD_ONLY
         parameters = {key: item.replace(kind=keyword) for key, item in signature.parameters.items()}
-        shared = inspect.Parameter("output", keyword, default=Output.table, annotation=OutputOption)
-        parameters.setdefault("output", shared)
+        output_parameter = inspect.Parameter("output", keyword, default=Output.table, annotation=OutputOption)
+        parameters.setdefault("output", output_parameter)
         run.__signature__ = signature.replace(parameters=list(parameters.values()))  # type: ignore[attr-defined]
         # typer also reads the annotations, so they must match the new signature.
         run.__annotations__ = {key: item.annotation for key, item in parameters.items()}
@@ -207,20 +210,22 @@ def command(group: typer.Typer, name: str | None = None) -> Callable[[_Function]
     return register
 
 
-def _name_value(parameter: inspect.Parameter) -> None:
+def _set_default_metavar(parameter: inspect.Parameter) -> None:
     """Set the help placeholder of a parameter to NUMBER or its uppercase name, unless it already has one.
 
     typer's default is the Python type, which means little to users. Flags and choices are left alone.
     """
-    value, *about = get_args(parameter.annotation) or (None,)  # The typer.Context parameter has no Annotated metadata.
-    types = get_args(value) or (value,)
+    value_type, *metadata = get_args(parameter.annotation) or (
+        None,
+    )  # The typer.Context parameter has no Annotated metadata.
+    types = get_args(value_type) or (value_type,)
     is_choice = any(isinstance(kind, type) and issubclass(kind, bool | Enum) for kind in types)
-    if about and about[0].metavar is None and not is_choice:
-        about[0].metavar = "NUMBER" if {int, float}.intersection(types) else parameter.name.strip("_").upper()
+    if metadata and metadata[0].metavar is None and not is_choice:
+        metadata[0].metavar = "NUMBER" if {int, float}.intersection(types) else parameter.name.strip("_").upper()
 
 
-def _show_version(asked: bool) -> None:
-    if asked:
+def _show_version(requested: bool) -> None:
+    if requested:
         print_version(checked_version())
         raise typer.Exit
 
@@ -238,7 +243,7 @@ def _print_failure(error: AgentWorldError, output: Output) -> None:
     from agentworld_node.cli.output import print_error
 
     if error.code == "gateway_unreachable":
-        explain_silence(error)
+        explain_unreachable(error)
     print_error(error, output)
 
 

@@ -13,21 +13,23 @@ from agentworld_node.cli.output import errors
 from agentworld_node.supervisor.desired import Outcome
 
 
-def applied_answer(outcomes: Sequence[Outcome], notices: Sequence[str], *, dry_run: bool, then: str = "") -> Answer:
+def applied_answer(
+    outcomes: Sequence[Outcome], notices: Sequence[str], *, dry_run: bool, closing_line: str = ""
+) -> Answer:
     """Return a command result that lists the outcome for each applied object, followed by ``closing_line``."""
 
-    def for_people() -> None:
+    def print_text() -> None:
         print_applied(outcomes, notices, " (dry run)" if dry_run else "")
-        if then:
-            print_line(then)
+        if closing_line:
+            print_line(closing_line)
 
     document = {"outcomes": [dataclasses.asdict(outcome) for outcome in outcomes], "notices": notices}
-    return Answer({**document, "dry_run": dry_run}, for_people)
+    return Answer({**document, "dry_run": dry_run}, print_text)
 
 
-def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], remark: str = "") -> None:
+def print_applied(outcomes: Sequence[Outcome], notices: Sequence[str], suffix: str = "") -> None:
     """Print ``notices`` on standard error, and then one line for each outcome, such as ``world/aurora created``."""
     for notice in notices:
         errors.print(f"[yellow]note[/] {escape(notice)}")
     for outcome in outcomes:
-        print_line(f"{outcome.kind.lower()}/{outcome.name} {outcome.change}{remark}")
+        print_line(f"{outcome.kind.lower()}/{outcome.name} {outcome.change}{suffix}")

@@ -32,17 +32,17 @@ from agentworld_node.supervisor.manifests import documents_in, secret_entries
 from agentworld_node.supervisor.restore import Plan, manifests_of, plan, restore_world
 from agentworld_node.util.input_files import read_file
 
-_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
-_REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey with -f"
+_CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
+_SECRET_REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey with -f"
 
 
 @dataclass(frozen=True, kw_only=True)
-class LostWorld:
+class RestoreJob:
     """A pending restore: the open bucket, the restore plan, and the manifests and credentials that the user gave."""
 
     source: BucketSource
     plan: Plan
-    place: ObjectStoreSpec
+    store_spec: ObjectStoreSpec
     documents: Sequence[tuple[str, object]]
     credentials: Mapping[str, bytes]
     genesis_hash: str | None
@@ -52,45 +52,56 @@ class LostWorld:
 
         Secrets that the user gave replace generated Secrets of the same name.
         """
-        if self.place.secret_ref is None:
-            raise InvalidField("has no key for the cluster", field="--file", remedy=_REMEDY)
+        if self.store_spec.secret_ref is None:
+            raise InvalidField("has no key for the cluster", field="--file", remedy=_SECRET_REMEDY)
         with progress_bar("verifying") as advance:
-            made = await manifests_of(
+            generated = await manifests_of(
                 self.source,
                 self.plan,
-                place=self.place,
+                place=self.store_spec,
                 keys=keys,
                 new_keys=new_keys,
                 trusted_genesis=self.genesis_hash,
                 progress=advance,
             )
-        await _tell_of_growth(self.source, self.plan)
-        given = [document for _, document in self.documents if isinstance(document, dict) and secret_entries(document)]
-        own = [(document.get("metadata") or {}).get("name") for document in given]
-        return [*given, *(item for item in made if item["kind"] != "Secret" or item["metadata"]["name"] not in own)]
+        await _warn_if_bucket_grew(self.source, self.plan)
+        user_secrets = [
+            document for _, document in self.documents if isinstance(document, dict) and secret_entries(document)
+        ]
+        user_secret_names = [(document.get("metadata") or {}).get("name") for document in user_secrets]
+        return [
+            *user_secrets,
+            *(
+                item
+                for item in generated
+                if item["kind"] != "Secret" or item["metadata"]["name"] not in user_secret_names
+            ),
+        ]
 
-    async def into(self, folder: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
+    async def into(self, world_dir: Path, *, keys: Path | None, new_keys: bool) -> VerificationReport:
         """Verify and replay the blocks in the bucket, and create the world in a directory on this machine."""
-        named = self.plan.world.spec.storage.object_store
-        own = {entry.file_name: self.credentials[entry.key] for entry in (named.secrets if named else ())}
+        store_spec = self.plan.world.spec.storage.object_store
+        bucket_secrets = {
+            entry.file_name: self.credentials[entry.key] for entry in (store_spec.secrets if store_spec else ())
+        }
         with progress_bar("restoring") as advance:
             report = await restore_world(
                 self.source,
                 self.plan,
-                folder,
+                world_dir,
                 keys=keys,
                 new_keys=new_keys,
-                secrets={**self.plan.reading.secrets, **own},
+                secrets={**self.plan.reading.secrets, **bucket_secrets},
                 trusted_genesis=self.genesis_hash,
                 sandbox=new_sandbox(),
                 progress=advance,
             )
-        await _tell_of_growth(self.source, self.plan)
+        await _warn_if_bucket_grew(self.source, self.plan)
         return report
 
 
 @asynccontextmanager
-async def lost_world(
+async def open_restore_job(
     bucket: str | None,
     filename: list[Path] | None,
     identity: Path | None,
@@ -98,20 +109,22 @@ async def lost_world(
     height: int | None,
     region: str,
     genesis_hash: str | None,
-) -> AsyncIterator[LostWorld]:
+) -> AsyncIterator[RestoreJob]:
     """Open a world's bucket, plan its restore, and yield the job. The parameters are the options of ``restore``."""
     documents = documents_in(filename or [])
-    opener = None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
-    async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, place):
-        found = await plan(source, documents, height=height, identity=opener)
-        for says in found.copy.ignored:
-            _warn(says)
-        yield LostWorld(
+    identity_text = (
+        None if identity is None else decode_text(read_file(identity, field="--identity"), field="--identity")
+    )
+    async with open_bucket(bucket, documents, region=region, genesis_hash=genesis_hash) as (source, store_spec):
+        restore_plan = await plan(source, documents, height=height, identity=identity_text)
+        for warning in restore_plan.copy.ignored:
+            _warn(warning)
+        yield RestoreJob(
             source=source,
-            plan=found,
-            place=place,
+            plan=restore_plan,
+            store_spec=store_spec,
             documents=documents,
-            credentials=_credentials(documents)[1],
+            credentials=_find_credentials(documents)[1],
             genesis_hash=genesis_hash,
         )
 
@@ -126,36 +139,36 @@ async def open_bucket(
     Secret in ``documents`` or from the environment. Without ``genesis_hash``, a warning asks the user to check the
     genesis.
     """
-    store, world_id = _place(bucket, region) if bucket else _named(documents)
-    secret, credentials = _credentials(documents)
+    store, world_id = _parse_bucket_url(bucket, region) if bucket else _bucket_from_manifests(documents)
+    secret_name, credentials = _find_credentials(documents)
     with open_store(store, lambda entry: credentials[entry.key], world_id) as objects:
-        found = await find_genesis(objects, genesis_hash)
+        genesis_id = await find_genesis(objects, genesis_hash)
         if genesis_hash is None:
-            says = "whoever writes to the bucket may have put another world there: compare the hash of its genesis,"
-            _warn(f"{says} {found}, with the one that you know, or give that with --genesis-hash")
+            message = "whoever writes to the bucket may have put another world there: compare the hash of its genesis,"
+            _warn(f"{message} {genesis_id}, with the one that you know, or give that with --genesis-hash")
         yield (
-            BucketSource(objects, found),
-            dataclasses.replace(store, secret_ref=SecretName(name=secret) if secret else None),
+            BucketSource(objects, genesis_id),
+            dataclasses.replace(store, secret_ref=SecretName(name=secret_name) if secret_name else None),
         )
 
 
-async def _tell_of_growth(source: BucketSource, found: Plan) -> None:
+async def _warn_if_bucket_grew(source: BucketSource, restore_plan: Plan) -> None:
     """Warn if the bucket received new blocks during the restore, which means that the original world is still
     running.
     """
-    newest = await source.tip()
-    if newest is not None and newest.height > found.copy.height and not found.copy.is_past:
+    tip = await source.tip()
+    if tip is not None and tip.height > restore_plan.copy.height and not restore_plan.copy.is_past:
         _warn(
-            f"the bucket has grown to block {newest.height}: the old world still runs. Stop it, and restore again"
+            f"the bucket has grown to block {tip.height}: the old world still runs. Stop it, and restore again"
             " before you start this one. Two copies that both run make two histories"
         )
 
 
-def _warn(says: str) -> None:
-    errors.print(Text.assemble(("warning", "yellow"), f" {says}"))
+def _warn(message: str) -> None:
+    errors.print(Text.assemble(("warning", "yellow"), f" {message}"))
 
 
-def _place(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
+def _parse_bucket_url(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
     """Parse an ``s3://`` or HTTP(S) bucket URL into the object store settings and the world ID.
 
     The path may be percent-encoded, as when it is copied from a browser.
@@ -179,7 +192,7 @@ def _place(url: str, region: str) -> tuple[ObjectStoreSpec, str]:
     return dataclasses.replace(store, secret_ref=SecretName(name="bucket")), path[-1]
 
 
-def _named(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, str]:
+def _bucket_from_manifests(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, str]:
     """Return the object store settings and world ID of the World in ``documents``, or raise InvalidField."""
     for _, document in documents:
         if isinstance(document, dict) and document.get("kind") == "World":
@@ -190,7 +203,7 @@ def _named(documents: Sequence[tuple[str, object]]) -> tuple[ObjectStoreSpec, st
     raise InvalidField("is not named", field="BUCKET", remedy=remedy)
 
 
-def _credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
+def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str, bytes]]:
     """Return the name and entries of the first Secret in ``documents`` that contains bucket credentials.
 
     Without such a Secret, return an empty name and the values of the standard AWS environment variables. Temporary
@@ -199,9 +212,11 @@ def _credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dict[str
     """
     for _, document in documents:
         entries = secret_entries(document)
-        if isinstance(document, dict) and _VARIABLES.keys() <= entries.keys():
+        if isinstance(document, dict) and _CREDENTIAL_VARIABLES.keys() <= entries.keys():
             return str((document.get("metadata") or {}).get("name") or "bucket"), entries
-    found = {key: os.environ.get(name, "").encode() for key, name in _VARIABLES.items()}
-    if all(found.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
-        return "", found
-    raise InvalidField("has no key", field="--file", remedy=f"{_REMEDY}, or set {' and '.join(_VARIABLES.values())}")
+    from_environment = {key: os.environ.get(name, "").encode() for key, name in _CREDENTIAL_VARIABLES.items()}
+    if all(from_environment.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
+        return "", from_environment
+    raise InvalidField(
+        "has no key", field="--file", remedy=f"{_SECRET_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}"
+    )

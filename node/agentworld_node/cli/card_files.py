@@ -16,18 +16,18 @@ from agentworld_node.util.input_files import read_file
 MAX_CARD_BYTES = 1024 * 1024
 
 
-def given_card(given: str) -> Card:
+def load_card(argument: str) -> Card:
     """Parse a CARD argument, which is either the path of a card file or the pasted text of a card."""
-    if CARD in given.lower() and len(given) > 255:
-        return read_card(given, field="CARD")
-    return read_card(decode_text(read_file(Path(given), most=MAX_CARD_BYTES), field=given), field=given)
+    if CARD in argument.lower() and len(argument) > 255:
+        return read_card(argument, field="CARD")
+    return read_card(decode_text(read_file(Path(argument), most=MAX_CARD_BYTES), field=argument), field=argument)
 
 
-def write_card(made: Card) -> Path:
+def write_card(card: Card) -> Path:
     """Write a card to ``<party>.card`` in the current directory, and return the path."""
-    file = Path(f"{made.party}.card")
+    file = Path(f"{card.party}.card")
     try:
-        write_atomically(file, f"{made.text()}\n".encode())
+        write_atomically(file, f"{card.text()}\n".encode())
     except OSError as error:
         raise system_refused(error, "the card cannot be written", path=file.absolute()) from error
     return file

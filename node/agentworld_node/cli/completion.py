@@ -17,8 +17,8 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.world.actions import PAYLOADS
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 
-_SECONDS = 2.0
-_WORD, _OTHERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
+_TIMEOUT_SECONDS = 2.0
+_SAFE_WORD, _UNSAFE_CHARACTERS = re.compile(r"[\w.=+@/-]+"), re.compile(r"[^\w .,;=+@/-]")
 """Completions come from the world and pass through the shell's ``eval``, so only harmless characters are allowed."""
 
 
@@ -27,24 +27,32 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
 
     After an action kind, these are its ``NAME=VALUE`` fields. Otherwise they are action kinds.
     """
-    said, begun = context.params, incomplete
+    params, current_word = context.params, incomplete
     if "COMP_CWORD" in os.environ:  # bash splits words at ":" and "=", and replaces only the last part.
-        *whole, begun = _bash_words()
-        said = context.command.make_context("submit", whole[2:], resilient_parsing=True).params
-    schemas = asyncio.run(_schemas(said.get("gateway") or DEFAULT_GATEWAY))
-    words = said.get("words") or ()
-    cut = begun.removesuffix(incomplete)
-    at = max((at for at, word in enumerate(words) if word in schemas), default=None)
-    found: list[tuple[str, str]] = []
-    if at is not None and all("=" in word for word in words[at + 1 :]) and not said.get("explain"):
-        found = _field_candidates(schemas[words[at]], words[at + 1 :])
-    found = [(word.removeprefix(cut), says) for word, says in found if word.startswith(begun) and word != begun]
-    if len(found) == 1 and found[0][0].endswith("="):
+        *earlier_words, current_word = _bash_words()
+        params = context.command.make_context("submit", earlier_words[2:], resilient_parsing=True).params
+    schemas = asyncio.run(_fetch_schemas(params.get("gateway") or DEFAULT_GATEWAY))
+    words = params.get("words") or ()
+    fixed_prefix = current_word.removesuffix(incomplete)
+    kind_index = max((kind_index for kind_index, word in enumerate(words) if word in schemas), default=None)
+    candidates: list[tuple[str, str]] = []
+    if kind_index is not None and all("=" in word for word in words[kind_index + 1 :]) and not params.get("explain"):
+        candidates = _field_candidates(schemas[words[kind_index]], words[kind_index + 1 :])
+    candidates = [
+        (word.removeprefix(fixed_prefix), description)
+        for word, description in candidates
+        if word.startswith(current_word) and word != current_word
+    ]
+    if len(candidates) == 1 and candidates[0][0].endswith("="):
         # With a single candidate, the shell would append a space after the "=".
-        found.append((f"{found[0][0]}...", found[0][1]))
-    if not found and not cut:
-        found = [(kind, one.get("description", "")) for kind, one in schemas.items()]
-    return [(word, _OTHERS.sub("", says)) for word, says in found if _WORD.fullmatch(word)]
+        candidates.append((f"{candidates[0][0]}...", candidates[0][1]))
+    if not candidates and not fixed_prefix:
+        candidates = [(kind, schema.get("description", "")) for kind, schema in schemas.items()]
+    return [
+        (word, _UNSAFE_CHARACTERS.sub("", description))
+        for word, description in candidates
+        if _SAFE_WORD.fullmatch(word)
+    ]
 
 
 def _bash_words() -> list[str]:
@@ -61,20 +69,20 @@ def _field_candidates(payload_schema: Mapping[str, Any], assignments: Sequence[s
         (f"{name}={value}", field_text(payload_schema, name))
         for name, field_schema in payload_schema.get("properties", {}).items()
         if name not in assigned
-        for value in _values(field_schema)
+        for value in _value_choices(field_schema)
     ]
 
 
-def _values(schema: Mapping[str, Any]) -> list[str]:
+def _value_choices(schema: Mapping[str, Any]) -> list[str]:
     """Return the possible values of an enum or boolean field as text, or one empty string for any other field."""
     choices = schema.get("enum") or ([True, False] if schema.get("type") == "boolean" else [""])
-    return [one if isinstance(one, str) else json.dumps(one) for one in choices]
+    return [choice if isinstance(choice, str) else json.dumps(choice) for choice in choices]
 
 
-async def _schemas(gateway: str) -> Mapping[str, Any]:
+async def _fetch_schemas(gateway: str) -> Mapping[str, Any]:
     """Return the payload schemas of the world's actions, or of the built-in actions if the gateway fails or is slow."""
     try:
-        async with asyncio.timeout(_SECONDS), GatewayClient(gateway, patience=0) as client:
+        async with asyncio.timeout(_TIMEOUT_SECONDS), GatewayClient(gateway, patience=0) as client:
             return actions_of(await client.description())
     except (AgentWorldError, TimeoutError, LookupError):
         return PAYLOADS

@@ -7,13 +7,13 @@ from agentworld_core.membership.parties import address_of, party_of
 from agentworld_core.messages import Directory
 
 
-def diff_directories(one: Directory | None, other: Directory) -> list[dict[str, str | None]]:
+def diff_directories(old: Directory | None, new: Directory) -> list[dict[str, str | None]]:
     """Return the properties that differ between two membership directories, each with its old and new value.
 
     If ``old`` is None, all properties of ``new`` are returned.
     """
-    before = {} if one is None else _contents(one)
-    after = _contents(other)
+    before = {} if old is None else _flatten(old)
+    after = _flatten(new)
     return [
         {"what": name, "before": before.get(name), "after": after.get(name)}
         for name in sorted(before.keys() | after.keys())
@@ -21,19 +21,21 @@ def diff_directories(one: Directory | None, other: Directory) -> list[dict[str, 
     ]
 
 
-def _contents(directory: Directory) -> dict[str, str]:
+def _flatten(directory: Directory) -> dict[str, str]:
     """Flatten a membership directory into a map from property labels to their values as text."""
-    found = {
+    properties = {
         "fault model": directory.fault_model,
         "governance threshold": str(directory.governance_threshold),
         "quorum": str(quorum_weight(directory)),
         "rules of actions": str(directory.rules or "as before"),
     }
     for member in directory.members:
-        found[f"member {member.member_id}"] = f"weight {member.weight}, peer {member.peer_id or 'unknown'}"
+        properties[f"member {member.member_id}"] = f"weight {member.weight}, peer {member.peer_id or 'unknown'}"
         if party_of(member):
-            found[f"member {member.member_id}, governance key"] = governance_of(member)
-            found[f"member {member.member_id}, address"] = address_of(member) or "none"
-        found |= {f"member {member.member_id}, key {key.key_id}": f"generation {key.generation}" for key in member.keys}
-    found |= {f"governance key {key.key_id}": f"generation {key.generation}" for key in directory.governance}
-    return found | {f"revoked key {item.key_id}": f"by statement {item.statement}" for item in directory.revoked}
+            properties[f"member {member.member_id}, governance key"] = governance_of(member)
+            properties[f"member {member.member_id}, address"] = address_of(member) or "none"
+        properties |= {
+            f"member {member.member_id}, key {key.key_id}": f"generation {key.generation}" for key in member.keys
+        }
+    properties |= {f"governance key {key.key_id}": f"generation {key.generation}" for key in directory.governance}
+    return properties | {f"revoked key {item.key_id}": f"by statement {item.statement}" for item in directory.revoked}

@@ -21,7 +21,7 @@ from agentworld_node.cli.output import console, print_pairs
 from agentworld_node.cli.signing_prompt import print_risks
 from agentworld_node.supervisor.world_dir import UNSIGNED, locked
 
-ONE_GENESIS = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
+SAME_GENESIS_NOTE = "All parties must use exactly this genesis. A copy that other parties complete has another hash."
 
 
 def write_draft(path: Path, draft: Draft) -> Draft:
@@ -51,7 +51,7 @@ def _stored_draft(path: Path) -> Draft | None:
         return None
 
 
-def prepared(draft: Draft, out: Path | None) -> Answer:
+def write_prepared_draft(draft: Draft, out: Path | None) -> Answer:
     """Write a new draft to ``out`` (default: a name derived from the draft), and return the command's result."""
     path = out or Path(draft.file_name)
     write_draft(path, draft)
@@ -64,48 +64,50 @@ def draft_answer(draft: Draft, path: Path, state: str, exit_code: int = 0) -> An
     ``state`` is the step that has just happened: prepared, signed, merged, waiting, offered or submitted.
     """
     missing = draft.missing()
-    then = "" if state == "submitted" else _next(draft, path, state)
-    facts = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
+    next_step = "" if state == "submitted" else _describe_next_step(draft, path, state)
+    summary = {"state": state, "document": draft.title, "file": str(path), "missing": missing}
     if isinstance(draft.document, Genesis) and draft.is_final:
-        facts["genesis_hash"] = genesis_hash(draft.document)
+        summary["genesis_hash"] = genesis_hash(draft.document)
         if draft.is_shared:
-            then += f"\n{ONE_GENESIS}"
+            next_step += f"\n{SAME_GENESIS_NOTE}"
 
-    def for_people() -> None:
-        print_pairs("Governance", [item for item in facts.items() if item[0] != "missing"])
+    def print_text() -> None:
+        print_pairs("Governance", [item for item in summary.items() if item[0] != "missing"])
         if state == "prepared":
-            _warn(draft)
-        console.print(then, markup=False)
+            _print_warnings(draft)
+        console.print(next_step, markup=False)
 
-    return Answer(facts, for_people, exit_code=exit_code)
+    return Answer(summary, print_text, exit_code=exit_code)
 
 
-def _next(draft: Draft, path: Path, state: str) -> str:
+def _describe_next_step(draft: Draft, path: Path, state: str) -> str:
     """Return the instructions for the next step with a draft that has not been submitted yet."""
     missing, file = draft.missing(), shlex.quote(str(path))
-    is_at_home = path.absolute().parent in [unsigned_dir(world.folder) for world in local_worlds()]
+    is_in_world_dir = path.absolute().parent in [unsigned_dir(world.folder) for world in local_worlds()]
     if missing and draft.is_shared and not isinstance(draft.document, Genesis):
-        then = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
-        carried = "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
-        return f"signatures that are missing: {missing}\n{carried if state == 'offered' or is_at_home else then}"
+        next_command = f"next: agentworld governance {'sign' if state == 'prepared' else 'submit'} {file}"
+        gossip_note = (
+            "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
+        )
+        return f"signatures that are missing: {missing}\n{gossip_note if state == 'offered' or is_in_world_dir else next_command}"
     if missing:
         return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
-    if is_at_home:
+    if is_in_world_dir:
         return "enough have signed it: its world takes it from there"
     if state == "merged":  # A genesis cannot be submitted to a node.
         return "enough have signed it\nnext: put it back where its world keeps it"
     return f"enough have signed it\nnext: agentworld governance submit {file}"
 
 
-def unsigned_dir(folder: Path) -> Path:
+def unsigned_dir(world_dir: Path) -> Path:
     """Return the directory in which a local world stores the drafts that are waiting for signatures."""
-    return folder.absolute() / UNSIGNED
+    return world_dir.absolute() / UNSIGNED
 
 
-def _warn(draft: Draft) -> None:
+def _print_warnings(draft: Draft) -> None:
     """Print the risks of a proposed membership directory, or warn if a revocation names an unknown (mistyped) key."""
-    said, current = draft.document, draft.current
-    if isinstance(said, Directory):
-        print_risks(said)
-    if isinstance(said, Revocation) and current is not None and said.key_id not in trusted_key_ids(current):
+    document, current = draft.document, draft.current
+    if isinstance(document, Directory):
+        print_risks(document)
+    if isinstance(document, Revocation) and current is not None and document.key_id not in trusted_key_ids(current):
         console.print("The world trusts no key with this id. `agentworld keys list` shows those that it trusts.")

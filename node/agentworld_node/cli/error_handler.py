@@ -35,8 +35,8 @@ def guarded(run: Callable[[], object]) -> None:
         if isinstance(error, ImportError):
             unexpected = explain_import_error(error) or unexpected
         if isinstance(error, OSError):
-            lost_folder = isinstance(error, FileNotFoundError) and error.filename is None
-            unexpected = system_refused(error, "the current folder, which may be deleted" if lost_folder else "")
+            cwd_is_missing = isinstance(error, FileNotFoundError) and error.filename is None
+            unexpected = system_refused(error, "the current folder, which may be deleted" if cwd_is_missing else "")
 
         print_error(unexpected, Output.table)
         sys.exit(1)

@@ -10,17 +10,17 @@ from rich.text import Text
 from agentworld_client.event_text import format_event
 from agentworld_node.cli.output import value_text
 
-MAX_VALUE = 100
-_WHOLE = ("detail", "reason", "report")
+MAX_VALUE_LENGTH = 100
+_UNTRUNCATED_FIELDS = ("detail", "reason", "report")
 """Fields that are never truncated, because they end with advice on how to fix the problem."""
 
 # The kinds of events that report a problem, and the color of each.
-_COLOURS = {"action.rejected": "yellow", "module.call_failed": "red", "effect.expired": "yellow"}
+_PROBLEM_COLORS = {"action.rejected": "yellow", "module.call_failed": "red", "effect.expired": "yellow"}
 
 
-def told(event: Mapping[str, Any]) -> Text:
+def styled_event(event: Mapping[str, Any]) -> Text:
     """Return an event as a line of rich text, which is red for a rule failure and yellow for other problems."""
-    return Text(sentence(event), style="red" if is_failure(event) else _COLOURS.get(event["kind"], ""))
+    return Text(sentence(event), style="red" if is_failure(event) else _PROBLEM_COLORS.get(event["kind"], ""))
 
 
 def is_failure(event: Mapping[str, Any]) -> bool:
@@ -29,12 +29,12 @@ def is_failure(event: Mapping[str, Any]) -> bool:
     return event["kind"] == "module.call_failed" or code == "rule_failed"
 
 
-def trouble_of(event: Mapping[str, Any]) -> str | None:
+def problem_key(event: Mapping[str, Any]) -> str | None:
     """Return a description of the problem that an event reports, or None if it reports none.
 
     The description omits the agent, so that the same problem can be grouped across agents.
     """
-    if event["kind"] not in _COLOURS:
+    if event["kind"] not in _PROBLEM_COLORS:
         return None
     text = sentence({**event, "payload": {**event["payload"], "actor_id": ""}})
     # Each agent usually has a row of its own, so one mistake would otherwise be shown once for every agent.
@@ -43,12 +43,12 @@ def trouble_of(event: Mapping[str, Any]) -> str | None:
 
 def sentence(event: Mapping[str, Any]) -> str:
     """Format an event as one line: a sentence if its kind has a template, and otherwise the kind and the payload."""
-    told = format_event(event["kind"], event["payload"], _field_text)
+    text = format_event(event["kind"], event["payload"], _field_text)
     # Remove the colon before an empty reason. Escape line breaks, so that a message cannot imitate the next event.
-    return told.replace(":  (", " (").removesuffix(": ").replace("\n", r"\n")
+    return text.replace(":  (", " (").removesuffix(": ").replace("\n", r"\n")
 
 
 def _field_text(name: str, value: Any) -> str:
     if not name:
         return value_text(value)
-    return value_text(value, limit=None if name in _WHOLE else MAX_VALUE)
+    return value_text(value, limit=None if name in _UNTRUNCATED_FIELDS else MAX_VALUE_LENGTH)

@@ -31,18 +31,18 @@ from agentworld_node.util.logs import LogFormatter
 
 DRAIN_VARIABLE = "AGENTWORLD_DRAIN_SECONDS"
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # mallopt parameters from glibc's malloc.h
-_LARGE_BYTES = 256 * 1024
+_LARGE_ALLOCATION_BYTES = 256 * 1024
 
 
-def run_plain_words(words: list[str]) -> bool:
+def try_run_node_directly(arguments: list[str]) -> bool:
     """Run a node without typer if the arguments are exactly ``node --config FILE``, and exit when it stops.
 
     Returns False for any other arguments, or if the drain time in the environment is not an integer.
     """
     drain_seconds = os.environ.get(DRAIN_VARIABLE) or "0"
-    if words[:-1] != ["node", "--config"] or words[-1].startswith("-") or not drain_seconds.isdecimal():
+    if arguments[:-1] != ["node", "--config"] or arguments[-1].startswith("-") or not drain_seconds.isdecimal():
         return False
-    guarded(lambda: sys.exit(run_node(Path(words[-1]), drain_seconds=int(drain_seconds))))
+    guarded(lambda: sys.exit(run_node(Path(arguments[-1]), drain_seconds=int(drain_seconds))))
     return True
 
 
@@ -51,7 +51,7 @@ def run_node(config: Path, *, roles: str | None = None, log_level: str = "info",
     import uvloop  # Imported lazily because no other command needs it.
 
     raise_open_file_limit()
-    give_memory_back()
+    tune_malloc()
     try:
         uvloop.run(_run(config, roles, log_level, drain_seconds))
     except AgentWorldError as error:
@@ -69,8 +69,8 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     check_interpreter()
     settings = read_config(path)
     if roles is not None:
-        plain = dataclasses.replace(settings, roles=tuple(role.strip() for role in roles.split(","))).to_dict()
-        settings = NodeConfig.from_dict(plain)
+        settings_dict = dataclasses.replace(settings, roles=tuple(role.strip() for role in roles.split(","))).to_dict()
+        settings = NodeConfig.from_dict(settings_dict)
     # The network libraries are slow to import, so we import them only after the configuration has been validated.
     from agentworld_node.api.server import http_server
     from agentworld_node.api.startup_server import StartupServer
@@ -78,37 +78,37 @@ async def _run(path: Path, roles: str | None, log_level: str, drain_seconds: flo
     from agentworld_node.sync.snapshot_recovery import regain_snapshot
     from agentworld_node.util.lazy_sandbox import LateSandbox
 
-    collect_rarely()
+    tune_garbage_collector()
     sandbox = LateSandbox(Path(settings.data_folder) / "native-modules")
     progress = StartupProgress()
     with StartupServer(settings, progress) as startup_server:
         try:
-            running = Node(settings, sandbox=sandbox, startup=progress)
-        except HistoryMissing as lost:
+            node = Node(settings, sandbox=sandbox, startup=progress)
+        except HistoryMissing as error:
             progress.report("fetching a snapshot from peers or the bucket")
-            await regain_snapshot(settings, lost, sandbox=sandbox)
-            running = Node(settings, sandbox=sandbox, startup=progress)
-        collect_rarely()
+            await regain_snapshot(settings, error, sandbox=sandbox)
+            node = Node(settings, sandbox=sandbox, startup=progress)
+        tune_garbage_collector()
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(LoopErrorHandler().handle)
-        loop.add_signal_handler(signal.SIGTERM, partial(running.stop, after_seconds=drain_seconds))
-        loop.add_signal_handler(signal.SIGINT, running.stop)
-        server = http_server(running)
+        loop.add_signal_handler(signal.SIGTERM, partial(node.stop, after_seconds=drain_seconds))
+        loop.add_signal_handler(signal.SIGINT, node.stop)
+        server = http_server(node)
         startup_server.stop_before(server)
-        await running.run(
+        await node.run(
             server,
             ready=lambda: logging.getLogger("agentworld").info(
                 "node %s of world %s at height %d, http port %d, peer id %s",
                 settings.node_id,
                 settings.world_id,
-                running.ledger.height,
-                running.http_port,
-                running.network.peer_id,
+                node.ledger.height,
+                node.http_port,
+                node.network.peer_id,
             ),
         )
 
 
-def collect_rarely() -> None:
+def tune_garbage_collector() -> None:
     """Make the cyclic garbage collector run less often, and exempt all existing objects from it.
 
     The events and receipts of a block are many objects without reference cycles, so frequent collections would only
@@ -118,17 +118,17 @@ def collect_rarely() -> None:
     gc.set_threshold(10_000, 20, 100)
 
 
-def give_memory_back() -> None:
+def tune_malloc() -> None:
     """Make glibc return the memory of large objects to the system as soon as they are freed.
 
     By default, glibc raises its mmap threshold after the first large allocation is freed. Later large objects then
     share the heap with small ones, and fragmentation grows for about an hour. This does nothing if the C library has no
     ``mallopt``.
     """
-    adjust = getattr(ctypes.CDLL(None), "mallopt", None)
-    if adjust is not None:
-        adjust(_MMAP_THRESHOLD, _LARGE_BYTES)
-        adjust(_TRIM_THRESHOLD, _LARGE_BYTES)
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None:
+        mallopt(_MMAP_THRESHOLD, _LARGE_ALLOCATION_BYTES)
+        mallopt(_TRIM_THRESHOLD, _LARGE_ALLOCATION_BYTES)
 
 
 def read_config(path: Path) -> NodeConfig:

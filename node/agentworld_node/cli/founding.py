@@ -23,20 +23,23 @@ def check_founder(party: Party, draft: Draft) -> bool:
     If it lists the party's name with different keys, raise InvalidField while the genesis still needs signatures, and
     print a warning otherwise.
     """
-    name, own = party.topology.party, party.card().members
+    name, own_members = party.topology.party, party.card().members
     listed = parties(cast("Genesis", draft.document).directory).get(name, ())
     # A founder that returns after a lost disk may have rotated its keys since the genesis. Its peer ID is the same.
-    if draft.is_final and {member.peer_id for member in listed} & {member.peer_id for member in own}:
+    if draft.is_final and {member.peer_id for member in listed} & {member.peer_id for member in own_members}:
         return True
-    keys = [[(one.member_id, one.peer_id, one.keys, governance_of(one)) for one in item] for item in (listed, own)]
+    keys = [
+        [(entry.member_id, entry.peer_id, entry.keys, governance_of(entry)) for entry in members]
+        for members in (listed, own_members)
+    ]
     if listed and keys[0] != keys[1]:
-        says = f"{name} is a founder with other keys than those here"
+        message = f"{name} is a founder with other keys than those here"
         remedy = (
             "if that is your card, give the folder in which it was made with --data; else take another name with --as"
         )
         if draft.lacks():
-            raise InvalidField(says, remedy=remedy)
-        print_note(f"warning: {says}. If they are lost, this card is admitted with --replace")
+            raise InvalidField(message, remedy=remedy)
+        print_note(f"warning: {message}. If they are lost, this card is admitted with --replace")
     return keys[0] == keys[1]
 
 
@@ -52,14 +55,14 @@ def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
         f"The genesis of {genesis.world_id} lists these parties; {directory.governance_threshold} of them govern it."
     )
     for party, members in parties(directory).items():
-        where = ", ".join(address_of(member) or "no address" for member in members)
-        facts = f"weight {sum(member.weight for member in members)}, governance key {keys[party]}, {where}"
+        addresses = ", ".join(address_of(member) or "no address" for member in members)
+        details = f"weight {sum(member.weight for member in members)}, governance key {keys[party]}, {addresses}"
         if votes is not None:
-            facts += "; has signed it" if keys[party] in draft.signer_key_ids else "; has NOT signed it"
+            details += "; has signed it" if keys[party] in draft.signer_key_ids else "; has NOT signed it"
         if votes is not None and votes.blocks:
             has_voted = any(member.member_id in votes.member_ids for member in members)
-            facts += ", has voted" if has_voted else f", no vote seen up to block {votes.blocks}"
-        print_note(printable(f"  {party}: {facts}"))
+            details += ", has voted" if has_voted else f", no vote seen up to block {votes.blocks}"
+        print_note(printable(f"  {party}: {details}"))
     if votes is not None:
         print_note(
             "Anybody can choose a name or list a card. Only a signature or a vote shows that a key's owner took part."
@@ -72,21 +75,23 @@ def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
 
 def create_wait_reporter() -> Callable[[Draft], None]:
     """Return a callback that prints which parties still have to sign a genesis, each time that changes."""
-    said: list[str] = []
+    printed: list[str] = []
 
-    def say(draft: Draft) -> None:
+    def report(draft: Draft) -> None:
         directory = cast("Genesis", draft.document).directory
         keys, threshold = governance_keys(directory), directory.governance_threshold
-        lack = draft.lacks()[0]
-        names = ", ".join(party for party, key_id in keys.items() if key_id in [key.key_id for key in lack.keys])
-        says = f"waiting for {lack.count} more of {names} to join"
+        shortfall = draft.lacks()[0]
+        names = ", ".join(party for party, key_id in keys.items() if key_id in [key.key_id for key in shortfall.keys])
+        message = f"waiting for {shortfall.count} more of {names} to join"
         if len(directory.signatures) >= threshold:
-            says = f"enough parties have joined; waiting for the second signature of {lack.count} more of {names}"
-        if says not in said:
-            said.append(says)
-            print_note(says)
+            message = (
+                f"enough parties have joined; waiting for the second signature of {shortfall.count} more of {names}"
+            )
+        if message not in printed:
+            printed.append(message)
+            print_note(message)
 
-    return say
+    return report
 
 
 def print_note(line: str) -> None:

@@ -11,7 +11,7 @@ from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.membership.directory import usable_governance
 from agentworld_core.messages import Directory
 from agentworld_core.signing import Ed25519Signer
-from agentworld_node.cli.local_worlds import folder_behind
+from agentworld_node.cli.local_worlds import world_dir_for_gateway
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 
@@ -27,17 +27,19 @@ def governance_signers(files: Sequence[Path], gateway: str, directory: Directory
     The keys are read from ``files``, or if there are none, from the local world behind ``gateway``. Raises InvalidField
     if there is no such world either, and Unauthorized if no key is valid.
     """
-    folder = folder_behind(gateway)
-    if not files and folder is None:
+    world_dir = world_dir_for_gateway(gateway)
+    if not files and world_dir is None:
         remedy = "give --key with a governance key file; on Kubernetes it is in a Secret such as aurora-governance-g1"
         raise InvalidField("is required: the world behind the gateway does not run here", field="--key", remedy=remedy)
-    found = [key_files.load(path) for path in files]
-    if not found and folder is not None:
-        found = WorldFolder(folder).all_signers()
-    usable = [entry.key_id for entry in usable_governance(directory, ())]
-    chosen = [signer for signer in found if signer.key_id in usable]
-    if not chosen:
-        remedy = "see agentworld keys list" if folder is None or not files else "leave --key out: the right one is here"
-        value = ", ".join(map(str, files)) or folder
+    candidates = [key_files.load(path) for path in files]
+    if not candidates and world_dir is not None:
+        candidates = WorldFolder(world_dir).all_signers()
+    valid_key_ids = [entry.key_id for entry in usable_governance(directory, ())]
+    signers = [signer for signer in candidates if signer.key_id in valid_key_ids]
+    if not signers:
+        remedy = (
+            "see agentworld keys list" if world_dir is None or not files else "leave --key out: the right one is here"
+        )
+        value = ", ".join(map(str, files)) or world_dir
         raise Unauthorized("is no governance key of this world", field="--key", value=value, remedy=remedy)
-    return chosen
+    return signers

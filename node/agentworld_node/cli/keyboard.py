@@ -9,7 +9,7 @@ import termios
 import tty
 from collections.abc import AsyncIterator
 
-_TYPED_AHEAD = 4
+_MAX_QUEUED_KEYS = 4
 # A shell sends no signal when it brings a running job to the foreground, so the terminal has to be polled.
 _POLL_SECONDS = 0.25
 
@@ -20,7 +20,7 @@ async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
 
     Keys are not echoed, and Ctrl-C keeps working. The terminal settings are restored on exit.
     """
-    loop, pressed = asyncio.get_running_loop(), asyncio.Queue[bytes](_TYPED_AHEAD)
+    loop, pressed = asyncio.get_running_loop(), asyncio.Queue[bytes](_MAX_QUEUED_KEYS)
     while not _is_in_foreground(terminal):  # noqa: ASYNC110 - no event reports the change
         await asyncio.sleep(_POLL_SECONDS)
     settings = termios.tcgetattr(terminal)

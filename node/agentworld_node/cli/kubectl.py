@@ -26,21 +26,21 @@ class Kubectl:
     context: str = ""
 
     @property
-    def where(self) -> str:
+    def namespace_phrase(self) -> str:
         """The namespace as a phrase for messages, such as "the namespace demo"."""
         return f"the namespace {self.namespace}" if self.namespace else "the current namespace"
 
-    def typed(self, words: str) -> str:
+    def format_command(self, arguments: str) -> str:
         """Return a kubectl command line to suggest to the user, with this namespace and context appended."""
         options = {"-n": self.namespace, "--context": self.context}
-        return " ".join(["kubectl", words, *(f"{name} {value}" for name, value in options.items() if value)])
+        return " ".join(["kubectl", arguments, *(f"{name} {value}" for name, value in options.items() if value)])
 
     def start(
-        self, *words: str, stdin: int | None = None, stderr: int | IO[str] | None = None
+        self, *arguments: str, stdin: int | None = None, stderr: int | IO[str] | None = None
     ) -> subprocess.Popen[str]:
         """Start kubectl with its standard output piped. Raises NotAvailable if kubectl is not installed."""
         options = {"--namespace": self.namespace, "--context": self.context}
-        command = ["kubectl", *words, *(f"{name}={value}" for name, value in options.items() if value)]
+        command = ["kubectl", *arguments, *(f"{name}={value}" for name, value in options.items() if value)]
         pipe = subprocess.PIPE
         try:
             return subprocess.Popen(  # noqa: S603
@@ -50,19 +50,19 @@ class Kubectl:
             remedy = "install it, or add its folder to PATH"
             raise NotAvailable("there is no kubectl on this machine", remedy=remedy) from None
 
-    def run(self, *words: str, given: str | None = None) -> str:
+    def run(self, *arguments: str, input_text: str | None = None) -> str:
         """Run kubectl with ``input_text`` on standard input, and return its output or raise an AgentWorldError."""
-        stdin = None if given is None else subprocess.PIPE
-        with self.start(*words, stdin=stdin, stderr=subprocess.PIPE) as process:
-            says, complaint = process.communicate(given)
+        stdin = None if input_text is None else subprocess.PIPE
+        with self.start(*arguments, stdin=stdin, stderr=subprocess.PIPE) as process:
+            stdout, stderr = process.communicate(input_text)
         if process.returncode:
-            raise refusal(complaint)
-        return says
+            raise parse_error(stderr)
+        return stdout
 
-    def read(self, *words: str) -> dict[str, Any]:
+    def read(self, *arguments: str) -> dict[str, Any]:
         """Run ``kubectl get`` and return its parsed JSON output."""
-        found: dict[str, Any] = json.loads(self.run("get", *words, "--output=json"))
-        return found
+        document: dict[str, Any] = json.loads(self.run("get", *arguments, "--output=json"))
+        return document
 
     def world(self, name: str | None) -> dict[str, Any]:
         """Return the World resource named ``name``, or the namespace's only World if ``name`` is None.
@@ -76,40 +76,45 @@ class Kubectl:
             return worlds[name]
         if not worlds:
             remedy = f"name another one with -n; `kubectl get {WORLDS} -A` shows all Worlds"
-            raise NotFound(f"{self.where} has no World", field="WORLD", value=name, remedy=remedy)
+            raise NotFound(f"{self.namespace_phrase} has no World", field="WORLD", value=name, remedy=remedy)
         if name is None:
-            raise InvalidField(f"{self.where} has several Worlds", field="WORLD", remedy=f"name {' or '.join(worlds)}")
+            raise InvalidField(
+                f"{self.namespace_phrase} has several Worlds", field="WORLD", remedy=f"name {' or '.join(worlds)}"
+            )
         raise NotFound(
-            f"{self.where} has no such World", field="WORLD", value=name, remedy=f"name {' or '.join(worlds)}"
+            f"{self.namespace_phrase} has no such World",
+            field="WORLD",
+            value=name,
+            remedy=f"name {' or '.join(worlds)}",
         )
 
     @contextlib.contextmanager
-    def forwarded(self, pod: str) -> Iterator[str]:
+    def port_forward(self, pod: str) -> Iterator[str]:
         """Forward a free local port to a pod's HTTP port, and yield the local URL."""
-        words = ("port-forward", f"pod/{pod}", f":{HTTP_PORT}", "--address=127.0.0.1")
-        with tempfile.TemporaryFile("w+") as complaints, self.start(*words, stderr=complaints) as process:
+        arguments = ("port-forward", f"pod/{pod}", f":{HTTP_PORT}", "--address=127.0.0.1")
+        with tempfile.TemporaryFile("w+") as stderr_file, self.start(*arguments, stderr=stderr_file) as process:
             try:
-                says = process.stdout.readline() if process.stdout else ""
-                port = re.search(r"127\.0\.0\.1:(\d+)", says)
+                first_line = process.stdout.readline() if process.stdout else ""
+                port = re.search(r"127\.0\.0\.1:(\d+)", first_line)
                 if port is None:
                     process.wait()
-                    complaints.seek(0)
-                    raise refusal(complaints.read())
+                    stderr_file.seek(0)
+                    raise parse_error(stderr_file.read())
                 yield f"http://127.0.0.1:{port[1]}"
             finally:
                 process.terminate()
 
 
-def refusal(complaint: str) -> AgentWorldError:
+def parse_error(stderr: str) -> AgentWorldError:
     """Convert the standard error of a failed kubectl call to the matching AgentWorldError."""
-    lines = complaint.strip().splitlines() or ["kubectl failed and does not say why"]
-    says = re.sub(r"^(error: |Error from server( \(\w+\))?: )", "", lines[-1])
-    if "forbidden" in complaint.lower():
+    lines = stderr.strip().splitlines() or ["kubectl failed and does not say why"]
+    message = re.sub(r"^(error: |Error from server( \(\w+\))?: )", "", lines[-1])
+    if "forbidden" in stderr.lower():
         remedy = "ask an admin of the namespace for the role view, or edit to change a World and to reach its nodes"
-        return Unauthorized(says, remedy=remedy)
-    if "doesn't have a resource type" in complaint:
+        return Unauthorized(message, remedy=remedy)
+    if "doesn't have a resource type" in stderr:
         remedy = "install its chart, or choose another cluster with --context"
         return NotAvailable("this cluster has no agent-world", remedy=remedy)
-    if "(NotFound)" in complaint:
-        return NotFound(says)
-    return NotAvailable(says, remedy="`kubectl cluster-info` shows whether kubectl reaches your cluster")
+    if "(NotFound)" in stderr:
+        return NotFound(message)
+    return NotAvailable(message, remedy="`kubectl cluster-info` shows whether kubectl reaches your cluster")

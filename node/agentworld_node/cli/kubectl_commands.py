@@ -26,13 +26,13 @@ from agentworld_core.planning.rollout import RESTARTED_AT, validators_wait
 from agentworld_core.planning.topology import TRANSFER_TO, WORLD_LABEL
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import Answer, Group, command
-from agentworld_node.cli.bucket_restore import lost_world
-from agentworld_node.cli.draft_files import ONE_GENESIS, write_draft
+from agentworld_node.cli.bucket_restore import open_restore_job
+from agentworld_node.cli.draft_files import SAME_GENESIS_NOTE, write_draft
 from agentworld_node.cli.formats import Output, print_line
 from agentworld_node.cli.kubectl import WORLDS, Kubectl
-from agentworld_node.cli.kubectl_status import conditions_of, has_pod_condition, is_pod_running, state_of
-from agentworld_node.cli.node_status import status_of
-from agentworld_node.cli.operator_liveness import why_unattended
+from agentworld_node.cli.kubectl_status import build_world_state, conditions_of, has_pod_condition, is_pod_running
+from agentworld_node.cli.node_status import fetch_status_answer
+from agentworld_node.cli.operator_liveness import missing_operator_warning
 from agentworld_node.cli.options import (
     Bucket,
     GenesisHash,
@@ -48,8 +48,8 @@ from agentworld_node.cli.signing_prompt import confirm, with_own_names
 from agentworld_node.cli.world_view import print_world
 from agentworld_node.util.input_files import read_file
 
-TRANSFER_SECONDS = 60.0
-LOOK_SECONDS = 1.0
+TRANSFER_TIMEOUT_SECONDS = 60.0
+POLL_SECONDS = 1.0
 _LIST = {"apiVersion": "v1", "kind": "List"}
 
 plugin = typer.Typer(
@@ -73,27 +73,31 @@ async def status(
 ) -> Answer:
     """Show the status of a World and its nodes, like `agentworld status` for a local world."""
     kubectl = Kubectl(namespace=namespace, context=context)
-    found = kubectl.world(world)
-    name = str(found["metadata"]["name"])
+    resource = kubectl.world(world)
+    name = str(resource["metadata"]["name"])
     members = kubectl.read("validators.agentworld.dev,membershipkeys.agentworld.dev")["items"]
-    pods = kubectl.read("pods", _nodes_of(name))["items"]
-    unattended = why_unattended(kubectl)
-    state = state_of(found, [item for item in members if item["spec"]["world"] == name], pods, unattended=unattended)
+    pods = kubectl.read("pods", _node_selector(name))["items"]
+    operator_warning = missing_operator_warning(kubectl)
+    state = build_world_state(
+        resource, [item for item in members if item["spec"]["world"] == name], pods, operator_warning=operator_warning
+    )
     # A node has more recent information than the operator. If no node responds, we still print the operator's view.
     try:
         running = [pod for pod in pods if has_pod_condition(pod, "Ready")] or [
             pod for pod in pods if is_pod_running(pod)
         ]
         if not running:
-            why = f"`{kubectl.typed(f'describe aw {name}')}` says why"
-            raise NotAvailable("no node of the World runs", remedy=unattended or why)
+            hint = f"`{kubectl.format_command(f'describe aw {name}')}` says why"
+            raise NotAvailable("no node of the World runs", remedy=operator_warning or hint)
         running.sort(key=lambda pod: str(pod["metadata"]["labels"].get("app.kubernetes.io/component")) != "gateway")
         pod = str(running[0]["metadata"]["name"])
-        with kubectl.forwarded(pod) as url:
+        with kubectl.port_forward(pod) as url:
             try:
-                return await status_of(url, state)
+                return await fetch_status_answer(url, state)
             except GatewayUnreachable as error:
-                raise NotAvailable(f"{pod} does not answer", remedy=f"read `{kubectl.typed(f'logs {pod}')}`") from error
+                raise NotAvailable(
+                    f"{pod} does not answer", remedy=f"read `{kubectl.format_command(f'logs {pod}')}`"
+                ) from error
     except AgentWorldError:
         if output is not Output.json:
             print_world(state)
@@ -112,70 +116,76 @@ def writer(
     A transfer loses no action, and block production continues.
     """
     kubectl = Kubectl(namespace=namespace, context=context)
-    found = kubectl.world(world)
-    name = str(found["metadata"]["name"])
-    says = ""
+    resource = kubectl.world(world)
+    name = str(resource["metadata"]["name"])
+    message = ""
     if to is not None:
-        before = [event["metadata"]["name"] for event in _transfers(kubectl, name)]
+        old_event_names = [event["metadata"]["name"] for event in _transfer_events(kubectl, name)]
         kubectl.run("annotate", "--overwrite", f"{WORLDS}/{name}", f"{TRANSFER_TO}={to}")
-        found = _transferred(kubectl, name)
-        ended = [event for event in _transfers(kubectl, name) if event["metadata"]["name"] not in before]
-        if ended:
-            says = str(ended[-1]["message"])
-            if ended[-1]["reason"] == reasons.TRANSFER_REFUSED:
-                raise StateMismatch(says)
-    known = (found.get("status") or {}).get("sequencer") or {}
-    holder, term = known.get("holder") or None, known.get("term") or 0
-    if not says:
-        says = f"{holder} writes, term {term}" if holder else f"no validator of {name} writes now"
-    return Answer({"world": name, "holder_id": holder, "term": term, "message": says}, lambda: print_line(says))
+        resource = _wait_for_transfer(kubectl, name)
+        new_events = [
+            event for event in _transfer_events(kubectl, name) if event["metadata"]["name"] not in old_event_names
+        ]
+        if new_events:
+            message = str(new_events[-1]["message"])
+            if new_events[-1]["reason"] == reasons.TRANSFER_REFUSED:
+                raise StateMismatch(message)
+    sequencer = (resource.get("status") or {}).get("sequencer") or {}
+    holder, term = sequencer.get("holder") or None, sequencer.get("term") or 0
+    if not message:
+        message = f"{holder} writes, term {term}" if holder else f"no validator of {name} writes now"
+    return Answer({"world": name, "holder_id": holder, "term": term, "message": message}, lambda: print_line(message))
 
 
-def _transferred(kubectl: Kubectl, name: str) -> dict[str, Any]:
+def _wait_for_transfer(kubectl: Kubectl, name: str) -> dict[str, Any]:
     """Wait until the operator removes the transfer annotation from a World, and return the World.
 
     Raises TimedOut if the transfer is still pending after ``TRANSFER_TIMEOUT_SECONDS``.
     """
-    deadline = time.monotonic() + TRANSFER_SECONDS
+    deadline = time.monotonic() + TRANSFER_TIMEOUT_SECONDS
     while True:
-        found = kubectl.world(name)
-        if TRANSFER_TO not in (found["metadata"].get("annotations") or {}):
-            return found
+        resource = kubectl.world(name)
+        if TRANSFER_TO not in (resource["metadata"].get("annotations") or {}):
+            return resource
         if time.monotonic() >= deadline:
-            waits = [row["message"] for row in conditions_of(found) if row["reason"] == reasons.WRITER_TRANSFER]
-            says = waits[0] if waits else "the operator has not taken it up"
-            look = f"`{kubectl.typed(f'describe aw {name}')}` shows the outcome"
-            raise TimedOut(f"the transfer still waits: {says}", remedy=why_unattended(kubectl) or look)
-        time.sleep(LOOK_SECONDS)
+            pending_reasons = [
+                row["message"] for row in conditions_of(resource) if row["reason"] == reasons.WRITER_TRANSFER
+            ]
+            reason = pending_reasons[0] if pending_reasons else "the operator has not taken it up"
+            hint = f"`{kubectl.format_command(f'describe aw {name}')}` shows the outcome"
+            raise TimedOut(f"the transfer still waits: {reason}", remedy=missing_operator_warning(kubectl) or hint)
+        time.sleep(POLL_SECONDS)
 
 
-def _transfers(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
+def _transfer_events(kubectl: Kubectl, name: str) -> list[dict[str, Any]]:
     """Return the Kubernetes events about completed or refused writer transfers of a World, oldest first."""
     events = kubectl.read("events", f"--field-selector=involvedObject.kind=World,involvedObject.name={name}")["items"]
-    ended = [item for item in events if item["reason"] in (reasons.WRITER_TRANSFERRED, reasons.TRANSFER_REFUSED)]
-    return sorted(ended, key=lambda item: str(item.get("lastTimestamp") or ""))
+    transfers = [item for item in events if item["reason"] in (reasons.WRITER_TRANSFERRED, reasons.TRANSFER_REFUSED)]
+    return sorted(transfers, key=lambda item: str(item.get("lastTimestamp") or ""))
 
 
 @command(plugin)
 def roll(world: Name = None, namespace: Namespace = "", context: Context = "") -> Answer:
     """Restart all pods of a World one at a time, while the World keeps running."""
     kubectl = Kubectl(namespace=namespace, context=context)
-    found, now_ms = kubectl.world(world), unix_ms()
-    name, moment = str(found["metadata"]["name"]), timestamp(now_ms)
-    kubectl.run("annotate", "--overwrite", f"{WORLDS}/{name}", f"{RESTARTED_AT}={moment}")
-    waits = why_unattended(kubectl) or _what_a_roll_waits_for(found["spec"], now_ms=now_ms)
-    does = f"not all pods of {name} restart yet: {waits}" if waits else f"the pods of {name} restart one at a time"
-    says = f"{does}; `{kubectl.typed(f'describe aw {name}')}` shows how far that is"
-    return Answer({"world": name, "restarted_at": moment, "message": says}, lambda: print_line(says))
+    resource, now_ms = kubectl.world(world), unix_ms()
+    name, restarted_at = str(resource["metadata"]["name"]), timestamp(now_ms)
+    kubectl.run("annotate", "--overwrite", f"{WORLDS}/{name}", f"{RESTARTED_AT}={restarted_at}")
+    blocker = missing_operator_warning(kubectl) or _roll_blocker(resource["spec"], now_ms=now_ms)
+    progress = (
+        f"not all pods of {name} restart yet: {blocker}" if blocker else f"the pods of {name} restart one at a time"
+    )
+    message = f"{progress}; `{kubectl.format_command(f'describe aw {name}')}` shows how far that is"
+    return Answer({"world": name, "restarted_at": restarted_at, "message": message}, lambda: print_line(message))
 
 
-def _what_a_roll_waits_for(spec: Mapping[str, Any], *, now_ms: int) -> str:
+def _roll_blocker(spec: Mapping[str, Any], *, now_ms: int) -> str:
     """Return the reason why a World's spec delays a rolling restart, or an empty string if it does not."""
     for field in ("hibernated", "paused"):
         if spec.get(field):
             return f"spec.{field} is set; they are once it is false"
-    held = validators_wait(read(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
-    return "" if held is None else held.waits
+    delay = validators_wait(read(UpdateStrategySpec, spec.get("updateStrategy")), now_ms=now_ms)
+    return "" if delay is None else delay.waits
 
 
 @command(plugin)
@@ -193,9 +203,9 @@ def sign(
     file. A document that already has enough signatures is submitted without signing.
     """
     kubectl = Kubectl(namespace=namespace, context=context)
-    found = kubectl.world(world)
-    name = str(found["metadata"]["name"])
-    if "join" not in found["spec"]:
+    resource = kubectl.world(world)
+    name = str(resource["metadata"]["name"])
+    if "join" not in resource["spec"]:
         raise StateMismatch("is no party of a shared world", field="WORLD", value=name, remedy="see docs/governance.md")
     waiting = kubectl.read("configmap", f"{name}-unsigned").get("binaryData") or {}
     if filename is None and document not in waiting:
@@ -204,32 +214,34 @@ def sign(
     data = read_file(filename) if filename else base64.b64decode(waiting[document])
     draft = read_draft(data, file=str(filename or document))
     # The file's copy of the membership directory is genuine if it has the hash that the World's own nodes report.
-    own_hash = ((found.get("status") or {}).get("directory") or {}).get("hash")
-    own = draft.current if draft.current is not None and directory_hash(draft.current) == own_hash else None
-    draft = with_own_names(draft, own)
+    reported_hash = ((resource.get("status") or {}).get("directory") or {}).get("hash")
+    trusted_directory = (
+        draft.current if draft.current is not None and directory_hash(draft.current) == reported_hash else None
+    )
+    draft = with_own_names(draft, trusted_directory)
     if draft.lacks():
-        signer = _governance_key(kubectl, name, draft)
-        confirm(draft, output, own)
+        signer = _load_governance_key(kubectl, name, draft)
+        confirm(draft, output, trusted_directory)
         draft = draft.signed(signer)
         if filename is not None:
             draft = write_draft(filename, draft)
     patch = json.dumps({"binaryData": {draft.file_name: base64.b64encode(draft.encode()).decode()}})
-    kubectl.run("patch", "configmap", f"{name}-unsigned", "--type=merge", "--patch-file=/dev/stdin", given=patch)
-    facts = {"world": name, "document": draft.title, "missing": draft.missing()}
-    says = f"signatures that are missing: {draft.missing()}" if draft.lacks() else "enough have signed it"
+    kubectl.run("patch", "configmap", f"{name}-unsigned", "--type=merge", "--patch-file=/dev/stdin", input_text=patch)
+    summary = {"world": name, "document": draft.title, "missing": draft.missing()}
+    message = f"signatures that are missing: {draft.missing()}" if draft.lacks() else "enough have signed it"
     if isinstance(draft.document, Genesis) and not draft.lacks():
-        facts["genesis_hash"] = genesis_hash(draft.document)
-        says += f"; spec.join.genesisHash is {facts['genesis_hash']}. {ONE_GENESIS}"
-    return Answer(facts, lambda: print_line(f"{name} has {draft.title}; {says}"))
+        summary["genesis_hash"] = genesis_hash(draft.document)
+        message += f"; spec.join.genesisHash is {summary['genesis_hash']}. {SAME_GENESIS_NOTE}"
+    return Answer(summary, lambda: print_line(f"{name} has {draft.title}; {message}"))
 
 
-def _governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer:
+def _load_governance_key(kubectl: Kubectl, world: str, draft: Draft) -> Ed25519Signer:
     """Load a key from the World's Secrets whose signature the draft still needs, or raise Unauthorized."""
-    wanted = [key.key_id for lack in draft.lacks() for key in lack.keys]
+    needed_key_ids = [key.key_id for shortfall in draft.lacks() for key in shortfall.keys]
     selector = f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component=membership-key"
     for secret in kubectl.read("secrets", selector)["items"]:
         data = {entry: base64.b64decode(value) for entry, value in (secret.get("data") or {}).items()}
-        if data.get("key-id", b"").decode(errors="replace").strip() in wanted and "private.pem" in data:
+        if data.get("key-id", b"").decode(errors="replace").strip() in needed_key_ids and "private.pem" in data:
             return Ed25519Signer.from_pem(data["private.pem"], field=f"Secret {secret['metadata']['name']}")
     raise Unauthorized(f"{draft.title} lacks no signature that {world} can give", remedy=f"it needs {draft.missing()}")
 
@@ -254,20 +266,24 @@ async def restore(
     """
     kubectl = Kubectl(namespace=namespace, context=context)
     # Query the cluster first, so that an access error appears before the slow verification.
-    here = [str(item["metadata"]["name"]) for item in kubectl.read(WORLDS)["items"]]
-    async with lost_world(bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash) as lost:
-        made = await lost.manifests(keys=keys, new_keys=new_keys)
-    name = next(str(item["metadata"]["name"]) for item in made if item["kind"] == "World")
-    if name in here:
+    existing_names = [str(item["metadata"]["name"]) for item in kubectl.read(WORLDS)["items"]]
+    async with open_restore_job(
+        bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash
+    ) as restore_job:
+        manifests = await restore_job.manifests(keys=keys, new_keys=new_keys)
+    name = next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
+    if name in existing_names:
         remedy = "name another namespace with -n"
         raise StateMismatch("is there already, and goes on as it is", field="World", value=name, remedy=remedy)
-    for item in made:
+    for item in manifests:
         item["metadata"].pop("namespace", None)  # This is the namespace of the original World.
     # A genesis with modules is too large for the annotation that a client-side apply writes.
-    applied = kubectl.run("apply", "--server-side", "--filename=-", given=json.dumps({**_LIST, "items": made}))
-    look = kubectl.typed(f"get aw {name} --watch")
-    says = f"{name} goes on from its bucket; {why_unattended(kubectl) or f'`{look}` shows when it is ready'}"
-    return Answer({"world": name, "applied": applied.splitlines()}, lambda: print_line(says))
+    applied = kubectl.run(
+        "apply", "--server-side", "--filename=-", input_text=json.dumps({**_LIST, "items": manifests})
+    )
+    watch_command = kubectl.format_command(f"get aw {name} --watch")
+    message = f"{name} goes on from its bucket; {missing_operator_warning(kubectl) or f'`{watch_command}` shows when it is ready'}"
+    return Answer({"world": name, "applied": applied.splitlines()}, lambda: print_line(message))
 
 
 @command(plugin)
@@ -284,32 +300,32 @@ def logs(
     """Print the logs of all nodes of a World, with the pod name before each line."""
     kubectl = Kubectl(namespace=namespace, context=context)
     name = str(kubectl.world(world)["metadata"]["name"])
-    which = [f"pod/{node}"] if node else [_nodes_of(name), "--max-log-requests=1000"]
-    words = [
+    targets = [f"pod/{node}"] if node else [_node_selector(name), "--max-log-requests=1000"]
+    arguments = [
         "logs",
-        *which,
+        *targets,
         "--prefix",
         f"--tail={tail}",
         f"--follow={follow}".lower(),
         f"--previous={previous}".lower(),
     ]
-    with kubectl.start(*words) as process:
+    with kubectl.start(*arguments) as process:
         for line in process.stdout or ():
-            pod, text = _named(line.rstrip("\n"))
+            pod, text = _split_log_line(line.rstrip("\n"))
             print_line(f"{pod}  {text}" if output is not Output.json else _as_json(pod, text))
     if process.returncode:
         raise typer.Exit(process.returncode)  # kubectl has already printed the error.
 
 
-def _nodes_of(world: str) -> str:
+def _node_selector(world: str) -> str:
     """Return the kubectl option that selects a World's node pods, excluding the short-lived canary pods."""
     return f"--selector={WORLD_LABEL}={world},app.kubernetes.io/component!=canary"
 
 
-def _named(line: str) -> tuple[str, str]:
+def _split_log_line(line: str) -> tuple[str, str]:
     """Split a log line with kubectl's ``[pod/NAME/CONTAINER]`` prefix into the pod name and the text."""
-    found = re.match(r"\[pod/([^/\]]+)/[^\]]*\] ?(.*)", line)
-    return (found[1], found[2]) if found else ("", line)
+    match = re.match(r"\[pod/([^/\]]+)/[^\]]*\] ?(.*)", line)
+    return (match[1], match[2]) if match else ("", line)
 
 
 def _as_json(pod: str, text: str) -> str:

@@ -15,12 +15,12 @@ from agentworld_control.health import is_expected
 from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 
 
-def state_of(
+def build_world_state(
     world: Mapping[str, Any],
     members: Sequence[Mapping[str, Any]],
     pods: Sequence[Mapping[str, Any]],
     *,
-    unattended: str = "",
+    operator_warning: str = "",
 ) -> WorldState:
     """Build the state of a World from its resource, its Validators and MembershipKeys (``members``), and its pods.
 
@@ -29,33 +29,35 @@ def state_of(
     """
     status = world.get("status") or {}
     head, sequencer, counts = (status.get(part) or {} for part in ("head", "sequencer", "validators"))
-    wrong = [row for row in conditions_of(world) if not is_expected(row) and row["message"]]
-    said = dict.fromkeys(f"{row['reason']}: {row['message']}" for row in wrong if row["type"] == reasons.DEGRADED)
-    notes = dict.fromkeys(f"{row['reason']}: {row['message']}" for row in wrong)
+    unhealthy = [row for row in conditions_of(world) if not is_expected(row) and row["message"]]
+    problems = dict.fromkeys(
+        f"{row['reason']}: {row['message']}" for row in unhealthy if row["type"] == reasons.DEGRADED
+    )
+    notes = dict.fromkeys(f"{row['reason']}: {row['message']}" for row in unhealthy)
     by_name = {str(pod["metadata"]["name"]): pod for pod in pods}
     validators = [item for item in members if item["kind"] == "Validator"]
     followers = [pod for name, pod in by_name.items() if name not in [item["metadata"]["name"] for item in validators]]
-    nodes = [_validator(item, by_name.get(str(item["metadata"]["name"]))) for item in validators]
+    nodes = [_validator_state(item, by_name.get(str(item["metadata"]["name"]))) for item in validators]
     voting = [node.node_id for node in nodes if node.phase == "Voting"]
-    if unattended:
-        from_then = ". All but what runs is shown as it was then" if status else ""
-        said = {f"OperatorGone: {unattended}{from_then}": None, **said}
+    if operator_warning:
+        stale_note = ". All but what runs is shown as it was then" if status else ""
+        problems = {f"OperatorGone: {operator_warning}{stale_note}": None, **problems}
     party = str(world["metadata"]["name"]) if "join" in world["spec"] else ""
-    ready = len(voting) if unattended else counts.get("ready") or 0
+    ready = len(voting) if operator_warning else counts.get("ready") or 0
     present, _, total = counts.get("votes", f"{ready}/{counts.get('desired') or 0}").partition("/")
     return WorldState(
         party=party,
-        others=tuple(_other_party(row) for row in status.get("parties") or () if row["name"] != party),
+        others=tuple(_party_state(row) for row in status.get("parties") or () if row["name"] != party),
         world=str(world["metadata"]["name"]),
         world_id=str(world["spec"].get("worldId") or world["metadata"]["name"]),
         genesis_hash=status.get("genesisHash", ""),
         gateway=(status.get("endpoints") or {}).get("gateway", ""),
         data="",
-        phase="Unknown" if unattended else status.get("phase") or "Pending",
+        phase="Unknown" if operator_warning else status.get("phase") or "Pending",
         height=head.get("height") or 0,
         block_hash=head.get("blockHash", ""),
         state_root=head.get("stateRoot", ""),
-        writer="" if unattended and sequencer.get("holder") not in voting else sequencer.get("holder", ""),
+        writer="" if operator_warning and sequencer.get("holder") not in voting else sequencer.get("holder", ""),
         term=sequencer.get("term") or 0,
         epoch=(status.get("directory") or {}).get("epoch") or 0,
         voting=int(present),
@@ -63,9 +65,9 @@ def state_of(
         tolerates=counts.get("tolerates") or 0,
         nodes=(
             *nodes,
-            *(_follower(pod) for pod in followers),
+            *(_follower_state(pod) for pod in followers),
         ),
-        keys=tuple(_key(item) for item in members if item["kind"] == "MembershipKey"),
+        keys=tuple(_key_state(item) for item in members if item["kind"] == "MembershipKey"),
         revocations=tuple(
             RevocationState(
                 row["keyId"], row.get("reason", ""), row.get("appliedBy") or 0, tuple(row.get("pendingNodes") or ())
@@ -73,33 +75,33 @@ def state_of(
             for row in status.get("revocations") or ()
         ),
         storage=StorageSummary(bucket_height=(status.get("storage") or {}).get("bucketHeight") or 0),
-        problems=tuple(said),
-        notes=tuple(note for note in notes if note not in said),
+        problems=tuple(problems),
+        notes=tuple(note for note in notes if note not in problems),
         conditions=tuple(conditions_of(world)),
     )
 
 
-def _other_party(row: Mapping[str, Any]) -> MemberState:
+def _party_state(row: Mapping[str, Any]) -> MemberState:
     """Convert an entry of a World's ``status.parties`` to one row for all validators of that party."""
     names = ", ".join(row["members"])
     phase = "Voting" if row["present"] == row["weight"] else "Away"
-    seen = {"party": row["name"], "weight": row["weight"], "height": row["height"]}
-    return MemberState(node_id=names, phase=phase, address="", **seen)
+    fields = {"party": row["name"], "weight": row["weight"], "height": row["height"]}
+    return MemberState(node_id=names, phase=phase, address="", **fields)
 
 
-_NEEDS_POD = ("Starting", "Syncing", "Lagging", "Voting", "Serving")
+_PHASES_WITH_POD = ("Starting", "Syncing", "Lagging", "Voting", "Serving")
 """The phases of a Validator that are only possible while its pod runs."""
 
 
-def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeState:
+def _validator_state(validator: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeState:
     """Build the state of a validator from its Validator resource, correcting a stale phase from its pod."""
-    status, name = item.get("status") or {}, str(item["metadata"]["name"])
-    wrong = [row for row in conditions_of(item) if row["type"] == reasons.DEGRADED and row["status"] == TRUE]
-    wrong += [row for row in conditions_of(item) if row["type"] == reasons.READY and row["status"] != TRUE]
+    status, name = validator.get("status") or {}, str(validator["metadata"]["name"])
+    unhealthy = [row for row in conditions_of(validator) if row["type"] == reasons.DEGRADED and row["status"] == TRUE]
+    unhealthy += [row for row in conditions_of(validator) if row["type"] == reasons.READY and row["status"] != TRUE]
     # The operator removes the phase while it does not poll the node.
     phase = status.get("phase") or ("Unknown" if status.get("pod") else "Pending")
-    message = wrong[0]["message"] if wrong else ""
-    if phase in _NEEDS_POD and (pod is None or not is_pod_running(pod)):
+    message = unhealthy[0]["message"] if unhealthy else ""
+    if phase in _PHASES_WITH_POD and (pod is None or not is_pod_running(pod)):
         phase = "Stopped"
         message = "its pod does not run" if pod else "its pod is gone"
     elif phase == "Voting" and pod is not None and not has_pod_condition(pod, "Ready"):
@@ -107,34 +109,34 @@ def _validator(item: Mapping[str, Any], pod: Mapping[str, Any] | None) -> NodeSt
         message = message or "its pod is not ready"
     return NodeState(
         name=name,
-        node_id=item["spec"].get("validatorId") or name,
+        node_id=validator["spec"].get("validatorId") or name,
         kind="validator",
         phase=phase,
         height=(status.get("head") or {}).get("height") or 0,
         lag=status.get("lag") or 0,
         epoch=status.get("directoryEpoch") or 0,
-        restarts=0 if pod is None else _restarts(pod),
+        restarts=0 if pod is None else _restart_count(pod),
         message=message,
     )
 
 
-def _follower(pod: Mapping[str, Any]) -> NodeState:
+def _follower_state(pod: Mapping[str, Any]) -> NodeState:
     """Build the state of a non-voting node, such as a gateway, from its pod."""
     name = str(pod["metadata"]["name"])
     kind = str(pod["metadata"]["labels"].get("app.kubernetes.io/component"))
     phase = "Serving" if has_pod_condition(pod, "Ready") else "Starting"
-    return NodeState(name=name, node_id=name, kind=kind, phase=phase, restarts=_restarts(pod))
+    return NodeState(name=name, node_id=name, kind=kind, phase=phase, restarts=_restart_count(pod))
 
 
-def _key(item: Mapping[str, Any]) -> MembershipKeyState:
-    status = item.get("status") or {}
+def _key_state(key: Mapping[str, Any]) -> MembershipKeyState:
+    status = key.get("status") or {}
     rotating = [
-        row["message"] for row in conditions_of(item) if row["type"] == reasons.ROTATING and row["status"] == TRUE
+        row["message"] for row in conditions_of(key) if row["type"] == reasons.ROTATING and row["status"] == TRUE
     ]
     return MembershipKeyState(
-        name=str(item["metadata"]["name"]),
-        purpose=item["spec"].get("purpose", ""),
-        validator=item["spec"].get("validator", ""),
+        name=str(key["metadata"]["name"]),
+        purpose=key["spec"].get("purpose", ""),
+        validator=key["spec"].get("validator", ""),
         active_key_id=status.get("activeKeyId", ""),
         generations=tuple(
             {"generation": row.get("generation"), "key_id": row["keyId"], "state": row.get("state", "")}
@@ -144,9 +146,9 @@ def _key(item: Mapping[str, Any]) -> MembershipKeyState:
     )
 
 
-def conditions_of(item: Mapping[str, Any]) -> list[dict[str, Any]]:
+def conditions_of(resource: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the status conditions of a Kubernetes resource."""
-    return list((item.get("status") or {}).get("conditions") or ())
+    return list((resource.get("status") or {}).get("conditions") or ())
 
 
 def has_pod_condition(pod: Mapping[str, Any], kind: str) -> bool:
@@ -159,5 +161,5 @@ def is_pod_running(pod: Mapping[str, Any]) -> bool:
     return bool((pod.get("status") or {}).get("phase") == "Running")
 
 
-def _restarts(pod: Mapping[str, Any]) -> int:
+def _restart_count(pod: Mapping[str, Any]) -> int:
     return sum(int(row.get("restartCount") or 0) for row in (pod.get("status") or {}).get("containerStatuses") or ())

@@ -26,7 +26,7 @@ from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared
 from agentworld_core.planning.topology import Topology
-from agentworld_node.cli.local_worlds import default_base, local_worlds, remember, words_for
+from agentworld_node.cli.local_worlds import default_base_dir, local_worlds, record_world, world_arguments
 from agentworld_node.supervisor.desired import DesiredState, declare
 from agentworld_node.supervisor.lockfile import Lock
 from agentworld_node.supervisor.manifests import parse_documents
@@ -53,7 +53,7 @@ class Party:
             raise InvalidField("lacks a key", field=str(self.home.folder), remedy="`agentworld status` says which")
         return card
 
-    def begin(self, genesis: Genesis, peers: Sequence[str]) -> None:
+    def adopt_genesis(self, genesis: Genesis, peers: Sequence[str]) -> None:
         """Store the agreed genesis in the party's directory, and discard its drafts.
 
         The manifests are pinned to the genesis first, so an interruption cannot leave a genesis that they do not name.
@@ -67,7 +67,7 @@ class Party:
         pinned = genesis_hash(genesis)
         check_shared(genesis, world_id=genesis.world_id, pinned=pinned)
         join = {"genesisHash": pinned, "peers": list(dict.fromkeys(peers))}
-        manifests = _edited(self.declared.manifests(), {"worldId": genesis.world_id}, join)
+        manifests = _with_spec_fields(self.declared.manifests(), {"worldId": genesis.world_id}, join)
         self.home.save_manifests(manifests)
         write_file(self.home.folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
 
@@ -82,31 +82,31 @@ def open_party(name: str | None, data: Path | None, addresses: list[str], *, new
     name = name and check_id(name, field="NAME")
     for address in addresses:
         check_address(address, field="--address")
-    folder = data or (default_base() / name if name else find_party_dir(new=new))
-    home = WorldFolder(folder)
-    stored, has_begun = home.manifests(), home.genesis() is not None
+    world_dir = data or (default_base_dir() / name if name else find_party_dir(new=new))
+    world_files = WorldFolder(world_dir)
+    stored, has_genesis = world_files.manifests(), world_files.genesis() is not None
     name = name or _machine_name()
     manifests = stored or [empty_world_manifest(name)]
-    if stored and not _declared(stored).topology().party:
-        raise InvalidField("holds a world of its own", field=str(folder), remedy="give the party another name")
-    if has_begun and (new or addresses):
-        remedy = f"go on with `agentworld up {words_for(folder)}`; its addresses are in {EDITABLE} there"
-        raise InvalidField("is a party of a world already", field=str(folder), remedy=remedy)
-    if has_begun:
-        yield Party(home, _declared(stored))
+    if stored and not _desired_state(stored).topology().party:
+        raise InvalidField("holds a world of its own", field=str(world_dir), remedy="give the party another name")
+    if has_genesis and (new or addresses):
+        remedy = f"go on with `agentworld up {world_arguments(world_dir)}`; its addresses are in {EDITABLE} there"
+        raise InvalidField("is a party of a world already", field=str(world_dir), remedy=remedy)
+    if has_genesis:
+        yield Party(world_files, _desired_state(stored))
         return
     if addresses or not stored:
         # The validator also serves clients, because a separate gateway could not reach members that have no address.
         nodes = {"validators": {"replicas": len(addresses) or 1}, "gateway": {"replicas": 0}}
-        manifests = _edited(manifests, nodes, {"addresses": addresses})
-    party = Party(home, _declared(manifests))
-    home.prepare()
-    lock = Lock(home.folder)
+        manifests = _with_spec_fields(manifests, nodes, {"addresses": addresses})
+    party = Party(world_files, _desired_state(manifests))
+    world_files.prepare()
+    lock = Lock(world_files.folder)
     lock.acquire()
     try:
-        home.save_manifests(manifests)
-        home.make_first_keys(party.topology)
-        remember(folder, "")
+        world_files.save_manifests(manifests)
+        world_files.make_first_keys(party.topology)
+        record_world(world_dir, "")
         yield party
     finally:
         lock.release()
@@ -118,20 +118,24 @@ def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
     With ``new``, only parties without a genesis are considered; failing that, a party that already joined the genesis
     with the hash ``invited_to``. Raises InvalidField if several parties qualify.
     """
-    homes = [WorldFolder(world.folder) for world in local_worlds()]
-    worlds = [(home, home.genesis()) for home in homes if any("join" in _spec(item) for item in home.manifests())]
-    found = [home for home, genesis in worlds if not (new and genesis)]
-    if not found:
+    world_dirs = [WorldFolder(world.folder) for world in local_worlds()]
+    worlds = [
+        (world_files, world_files.genesis())
+        for world_files in world_dirs
+        if any("join" in _spec(item) for item in world_files.manifests())
+    ]
+    candidates = [world_files for world_files, genesis in worlds if not (new and genesis)]
+    if not candidates:
         invited = [
-            home
-            for home, genesis in worlds
+            world_files
+            for world_files, genesis in worlds
             if genesis and invited_to in (genesis_hash(genesis), genesis_hash(bare(genesis)))
         ]
-        found = invited[:1]
-    if len(found) > 1:
-        names = ", ".join(home.folder.name for home in found)
+        candidates = invited[:1]
+    if len(candidates) > 1:
+        names = ", ".join(world_files.folder.name for world_files in candidates)
         raise InvalidField("there are several parties on this machine", field="NAME", remedy=f"name one of {names}")
-    return found[0].folder if found else default_base() / _machine_name()
+    return candidates[0].folder if candidates else default_base_dir() / _machine_name()
 
 
 def _machine_name() -> str:
@@ -147,7 +151,9 @@ def _spec(manifest: dict[str, Any]) -> dict[str, Any]:
     return dict(manifest.get("spec") or {})
 
 
-def _edited(manifests: list[dict[str, Any]], spec: dict[str, Any], join: dict[str, Any]) -> list[dict[str, Any]]:
+def _with_spec_fields(
+    manifests: list[dict[str, Any]], spec: dict[str, Any], join: dict[str, Any]
+) -> list[dict[str, Any]]:
     """Return a copy of ``manifests`` with ``spec`` merged into the World's spec, and ``join`` into its
     ``spec.join``.
     """
@@ -159,6 +165,6 @@ def _edited(manifests: list[dict[str, Any]], spec: dict[str, Any], join: dict[st
     ]
 
 
-def _declared(manifests: list[dict[str, Any]]) -> DesiredState:
-    given = parse_documents(("the party", item) for item in manifests).given
-    return declare(None, given, settled=False, signing_keys={})[0]
+def _desired_state(manifests: list[dict[str, Any]]) -> DesiredState:
+    parsed = parse_documents(("the party", item) for item in manifests).given
+    return declare(None, parsed, settled=False, signing_keys={})[0]

@@ -28,16 +28,16 @@ if TYPE_CHECKING:
     from agentworld_node.supervisor.status import WorldState
 
 DATA_VARIABLE = "AGENTWORLD_DATA"
-MANIFESTS = "world.json"
-NOTES = ".known"
+MANIFESTS_FILE = "world.json"
+INDEX_DIR = ".known"
 
 
-def default_base() -> Path:
+def default_base_dir() -> Path:
     """Return the default parent directory of this user's worlds."""
     return user_data_dir()
 
 
-def default_folder(reading: Reading) -> Path:
+def default_world_dir(reading: Reading) -> Path:
     """Return the default directory of the World that manifests refer to. Raises InvalidField unless there is exactly
     one.
     """
@@ -48,7 +48,7 @@ def default_folder(reading: Reading) -> Path:
     )
     if len(names) != 1:
         raise InvalidField("name the folder of the world", field="--data", remedy="or give manifests of one World")
-    return default_base() / next(iter(names))
+    return default_base_dir() / next(iter(names))
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,7 @@ class LocalWorld:
     gateway: str
 
 
-def named_folder(name: str, data: Path | None) -> Path:
+def world_dir_by_name(name: str, data: Path | None) -> Path:
     """Return the directory of the world called ``name``.
 
     The name takes precedence over AGENTWORLD_DATA. Raises InvalidField if ``--data`` was given explicitly as well.
@@ -70,143 +70,147 @@ def named_folder(name: str, data: Path | None) -> Path:
         raise InvalidField(
             "is said twice", field="WORLD", value=name, remedy="give the name, or the folder with --data"
         )
-    return default_base() / check_id(name, field="WORLD")
+    return default_base_dir() / check_id(name, field="WORLD")
 
 
-def words_for(folder: Path) -> str:
+def world_arguments(world_dir: Path) -> str:
     """Return the shell arguments that select a world in commands such as ``up``: its name, or ``--data PATH``."""
-    folder = folder.absolute()
-    is_named = folder.parent == default_base().absolute() and is_id(folder.name)
-    return folder.name if is_named else f"--data {shlex.quote(str(folder))}"
+    world_dir = world_dir.absolute()
+    is_named = world_dir.parent == default_base_dir().absolute() and is_id(world_dir.name)
+    return world_dir.name if is_named else f"--data {shlex.quote(str(world_dir))}"
 
 
 def local_worlds() -> list[LocalWorld]:
     """Return this user's worlds, both in the default location and in other directories that they were started from."""
-    return [found for folder in _folders() if (found := local_world(folder)) is not None]
+    return [world for world_dir in _candidate_dirs() if (world := local_world(world_dir)) is not None]
 
 
-def local_world(folder: Path) -> LocalWorld | None:
+def local_world(world_dir: Path) -> LocalWorld | None:
     """Return the world in a directory, or None if the directory does not contain one."""
-    name = _world_name(folder)
+    name = _world_name(world_dir)
     if name is None:
         return None
     from agentworld_node.supervisor.lockfile import find_supervisor
     from agentworld_node.supervisor.world_dir import last_port
 
-    record, port = find_supervisor(folder), last_port(folder, name)
-    last = "" if port is None else f"http://127.0.0.1:{port}"
-    return LocalWorld(name, folder, record is not None, last if record is None else record.gateway)
+    record, port = find_supervisor(world_dir), last_port(world_dir, name)
+    last_gateway = "" if port is None else f"http://127.0.0.1:{port}"
+    return LocalWorld(name, world_dir, record is not None, last_gateway if record is None else record.gateway)
 
 
-def remember(folder: Path, project: str) -> None:
+def record_world(world_dir: Path, project: str) -> None:
     """Record a world's directory in the index, along with ``project``, the directory of its manifests.
 
     An empty ``project`` keeps the recorded value. Index entries for deleted directories are removed.
     """
-    known = _note(folder)
+    entry_file = _index_file(world_dir)
     try:
-        known.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for path in known.parent.glob("*.json"):
-            if not Path(_read_note(path).get("folder", "")).exists():
+        entry_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        for path in entry_file.parent.glob("*.json"):
+            if not Path(_read_json_object(path).get("folder", "")).exists():
                 path.unlink(missing_ok=True)
-        known.write_text(json.dumps({"folder": str(folder.absolute()), "project": project or project_of(folder)}))
+        entry_file.write_text(
+            json.dumps({"folder": str(world_dir.absolute()), "project": project or project_of(world_dir)})
+        )
     except OSError:
         return  # The index is optional, so a world can run without a writable home directory.
 
 
-def project_of(folder: Path) -> str:
+def project_of(world_dir: Path) -> str:
     """Return the directory of the manifests that a world was last run from, or an empty string if it is unknown."""
-    return _read_note(_note(folder)).get("project", "")
+    return _read_json_object(_index_file(world_dir)).get("project", "")
 
 
-def only_running(*, then: str = "down") -> Path:
+def only_running_world_dir(*, command: str = "down") -> Path:
     """Return the directory of the only running world, or raise NotAvailable if there is none or more than one.
 
     A world outside the default location may have been started for another purpose, so it is considered only if
     AGENTWORLD_DATA names it. ``command`` is the command to suggest in the error.
     """
-    given = os.environ.get(DATA_VARIABLE)
+    env_dir = os.environ.get(DATA_VARIABLE)
     running = [world.folder for world in local_worlds() if world.running]
-    near = [folder for folder in running if folder.parent == default_base() or str(folder) == given]
-    if len(near) == 1:
-        return near[0]
+    candidates = [
+        world_dir for world_dir in running if world_dir.parent == default_base_dir() or str(world_dir) == env_dir
+    ]
+    if len(candidates) == 1:
+        return candidates[0]
     if not running:
         raise NotAvailable("no world runs here", field="WORLD", remedy="`agentworld list` shows the worlds there are")
-    message = "several worlds run here" if near else "no world runs in the default place"
-    commands = " or ".join(f"`agentworld {then} {words_for(folder)}`" for folder in running)
+    message = "several worlds run here" if candidates else "no world runs in the default place"
+    commands = " or ".join(f"`agentworld {command} {world_arguments(world_dir)}`" for world_dir in running)
     raise NotAvailable(message, field="WORLD", remedy=f"use {commands}")
 
 
 async def node_url(node_id: str) -> str:
     """Return the URL of a node of a local world, or raise NotFound with a list of the available nodes."""
-    known: list[str] = []
+    node_ids: list[str] = []
     for world in local_worlds():
-        state = await _ask(world.folder)
+        state = await _fetch_state(world.folder)
         for node in () if state is None else state.nodes:
             if node.node_id == node_id and node.url:
                 return node.url
-            known.append(node.node_id)
-    remedy = f"use one of {', '.join(known)}" if known else "name the address with --gateway"
+            node_ids.append(node.node_id)
+    remedy = f"use one of {', '.join(node_ids)}" if node_ids else "name the address with --gateway"
     raise NotFound("no such node runs on this machine", field="--node", value=node_id, remedy=remedy)
 
 
-def folder_behind(gateway: str) -> Path | None:
+def world_dir_for_gateway(gateway: str) -> Path | None:
     """Return the directory of the running local world that serves ``gateway``, or None if there is none."""
     from agentworld_client.errors import checked_addresses
 
-    ports = {port_here(address) for address in checked_addresses(gateway)} - {None}
+    ports = {loopback_port(address) for address in checked_addresses(gateway)} - {None}
     running = [world for world in local_worlds() if world.running]
-    return next((world.folder for world in running if port_here(world.gateway) in ports), None)
+    return next((world.folder for world in running if loopback_port(world.gateway) in ports), None)
 
 
-def port_here(address: str) -> int | None:
+def loopback_port(address: str) -> int | None:
     """Return the port of a loopback URL, or None if the URL points to another host."""
     parts = urlsplit(address)
     host = parts.hostname or ""
     return parts.port if host in ("localhost", "::1") or host.startswith("127.") else None
 
 
-async def world_behind(gateway: str) -> WorldState | None:
+async def world_state_for_gateway(gateway: str) -> WorldState | None:
     """Return the state of the local world that serves ``gateway``, or None if no supervisor reports one."""
-    folder = folder_behind(gateway)
-    return None if folder is None else await _ask(folder)
+    world_dir = world_dir_for_gateway(gateway)
+    return None if world_dir is None else await _fetch_state(world_dir)
 
 
-def explain_silence(error: AgentWorldError) -> None:
+def explain_unreachable(error: AgentWorldError) -> None:
     """Rewrite a "gateway unreachable" error in place with a local explanation, such as that the world is stopped."""
     worlds = [world for world in local_worlds() if world.gateway]
-    found = re.search(r" (http://\S+:\d+)\b", error.message)
-    silent = port_here(found[1]) if found is not None else None
+    url_match = re.search(r" (http://\S+:\d+)\b", error.message)
+    port = loopback_port(url_match[1]) if url_match is not None else None
     for world in sorted(worlds, key=lambda world: not world.running):
-        if silent is not None and silent == port_here(world.gateway):
+        if port is not None and port == loopback_port(world.gateway):
             error.message = f"the world {world.name} is stopped"
-            error.remedy = f"start it: agentworld up {words_for(world.folder)}"
+            error.remedy = f"start it: agentworld up {world_arguments(world.folder)}"
             if world.running:
                 error.message = f"the world {world.name} runs, and its gateway does not answer yet"
                 error.remedy = "try again in some seconds; `agentworld status` shows why it may not"
             return
-        node = _node_at(silent, world) if silent is not None and world.running else None
+        node = _node_dir_for_port(port, world) if port is not None and world.running else None
         if node is not None:
             error.message = f"the node {node.name} of the world {world.name} does not answer"
             error.remedy = f"`agentworld status` shows whether it runs; its log is {node / 'log'}"
             return
     running = [f"{world.name} runs at {world.gateway}" for world in worlds if world.running]
-    if running and silent is not None:
+    if running and port is not None:
         error.remedy = f"{', '.join(running)}: give that with --gateway, or as AGENTWORLD_GATEWAY"
 
 
-def _node_at(port: int, world: LocalWorld) -> Path | None:
+def _node_dir_for_port(port: int, world: LocalWorld) -> Path | None:
     """Return the directory of the world's node whose HTTP server uses ``port``, or None."""
     configs = (world.folder / "nodes").glob("*/config.json")
-    return next((file.parent for file in configs if str(_read_note(file).get("http_port")) == str(port)), None)
+    return next((file.parent for file in configs if str(_read_json_object(file).get("http_port")) == str(port)), None)
 
 
-async def _ask(folder: Path) -> WorldState | None:
+async def _fetch_state(world_dir: Path) -> WorldState | None:
     """Return the state that a world's supervisor reports, or None if it is not running or does not respond."""
     from agentworld_node.supervisor.client import ControlClient
     from agentworld_node.supervisor.lockfile import find_supervisor
 
-    record = find_supervisor(folder)
+    record = find_supervisor(world_dir)
     try:
         return None if record is None else await ControlClient(record).world()
     except AgentWorldError:
@@ -214,43 +218,45 @@ async def _ask(folder: Path) -> WorldState | None:
         return None
 
 
-def _folders() -> Iterator[Path]:
+def _candidate_dirs() -> Iterator[Path]:
     """Yield each directory that may contain a world: AGENTWORLD_DATA, those in the default location, and indexed
     ones.
     """
-    given = os.environ.get(DATA_VARIABLE)
-    noted = [_read_note(path).get("folder") for path in sorted((default_base() / NOTES).glob("*.json"))]
-    candidates = [Path(given)] if given else []
-    candidates += sorted(default_base().glob("*"))
-    candidates += [Path(path) for path in noted if path]
+    env_dir = os.environ.get(DATA_VARIABLE)
+    indexed = [
+        _read_json_object(path).get("folder") for path in sorted((default_base_dir() / INDEX_DIR).glob("*.json"))
+    ]
+    candidates = [Path(env_dir)] if env_dir else []
+    candidates += sorted(default_base_dir().glob("*"))
+    candidates += [Path(path) for path in indexed if path]
     seen = set()
-    for folder in candidates:
+    for world_dir in candidates:
         # Skip directories that we cannot read, such as one created with sudo.
-        if os.access(folder, os.R_OK | os.X_OK) and folder.is_dir() and folder.resolve() not in seen:
-            seen.add(folder.resolve())
-            yield folder
+        if os.access(world_dir, os.R_OK | os.X_OK) and world_dir.is_dir() and world_dir.resolve() not in seen:
+            seen.add(world_dir.resolve())
+            yield world_dir
 
 
-def _world_name(folder: Path) -> str | None:
+def _world_name(world_dir: Path) -> str | None:
     """Return the name of the World in a directory, or None if the directory does not contain a world."""
     try:
-        manifests = json.loads((folder / MANIFESTS).read_text())
+        manifests = json.loads((world_dir / MANIFESTS_FILE).read_text())
         return next(str(item["metadata"]["name"]) for item in manifests if item["kind"] == "World")
     except (OSError, ValueError, LookupError, TypeError, StopIteration):
         # A world with a genesis and keys exists even if its manifests are unreadable. ``up`` reports that error.
-        return folder.name if (folder / "genesis.cbor").exists() and (folder / "keys").is_dir() else None
+        return world_dir.name if (world_dir / "genesis.cbor").exists() and (world_dir / "keys").is_dir() else None
 
 
-def _note(folder: Path) -> Path:
+def _index_file(world_dir: Path) -> Path:
     """Return the path of the index file for a world's directory."""
-    digest = hashlib.sha256(os.fsencode(folder.resolve())).hexdigest()
-    return default_base() / NOTES / f"{digest[:16]}.json"
+    digest = hashlib.sha256(os.fsencode(world_dir.resolve())).hexdigest()
+    return default_base_dir() / INDEX_DIR / f"{digest[:16]}.json"
 
 
-def _read_note(path: Path) -> dict[str, str]:
+def _read_json_object(path: Path) -> dict[str, str]:
     """Return the JSON object in a file, or an empty dict if the file is unreadable or not an object."""
     try:
-        found = json.loads(path.read_text())
+        document = json.loads(path.read_text())
     except (OSError, ValueError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return document if isinstance(document, dict) else {}

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from agentworld_core.dataclass import dataclass
 
-PAUSE_SECONDS = 10.0
+INTERVAL_SECONDS = 10.0
 MAX_KINDS = 1000
 _NUMBERS = re.compile(r"\d+")
 
@@ -27,22 +27,22 @@ class _Kind(Generic[_Line]):
     last: _Line | None = None
 
 
-class Repeats(Generic[_Line]):
+class LineThrottle(Generic[_Line]):
     """Limits how many similar lines are shown per interval, and reports the last suppressed line with a count."""
 
     def __init__(self) -> None:
         self._kinds: dict[str, _Kind[_Line]] = {}
 
-    def is_shown(self, what: str, line: _Line, *, now: float, few: int) -> bool:
+    def is_shown(self, key: str, line: _Line, *, now: float, limit: int) -> bool:
         """Count a line, and return whether fewer than ``limit`` similar lines have been shown in this interval.
 
         Lines are similar if their ``key`` is the same apart from digits.
         """
         if len(self._kinds) >= MAX_KINDS:
             self._kinds.clear()  # Bound the memory use; a user could not read this many different lines anyway.
-        kind = self._kinds.setdefault(_NUMBERS.sub("", what), _Kind(now))
+        kind = self._kinds.setdefault(_NUMBERS.sub("", key), _Kind(now))
         kind.total += 1
-        if kind.shown < few:
+        if kind.shown < limit:
             kind.shown += 1
             return True
         kind.last = line
@@ -53,19 +53,19 @@ class Repeats(Generic[_Line]):
 
         A summary is the group's last suppressed line and its total count so far.
         """
-        found = []
+        summaries = []
         for kind in self._kinds.values():
-            if now - kind.since >= PAUSE_SECONDS:
+            if now - kind.since >= INTERVAL_SECONDS:
                 kind.since = now
                 kind.shown = 0
                 if kind.last is not None:
-                    found.append((kind.last, kind.total))
+                    summaries.append((kind.last, kind.total))
                     kind.shown = 1  # The summary line counts toward the limit of the new interval.
                     kind.last = None
-        return found
+        return summaries
 
     def end(self) -> list[tuple[_Line, int]]:
         """Return all pending summaries without waiting for their intervals to end, and reset all counters."""
-        found = [(kind.last, kind.total) for kind in self._kinds.values() if kind.last is not None]
+        summaries = [(kind.last, kind.total) for kind in self._kinds.values() if kind.last is not None]
         self._kinds.clear()
-        return found
+        return summaries

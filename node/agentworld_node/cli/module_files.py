@@ -41,7 +41,7 @@ def read_code(file: Path) -> bytes:
     return build(file).code if is_script(file) else read_file(file, field="FILE")
 
 
-def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict[Path, dict[str, object]]:
+def parse_parameters(files: Sequence[Path], settings: Sequence[str] | None) -> dict[Path, dict[str, object]]:
     """Parse the ``--set NAME=VALUE`` options, and return the parameter values that apply to each script.
 
     Raises InvalidField for a malformed option or an invalid value.
@@ -57,10 +57,10 @@ def parameters_of(files: Sequence[Path], settings: Sequence[str] | None) -> dict
             raise InvalidField("must be NAME=VALUE", field="--set", value=setting)
         values[name] = Typed(value)
     sources = {file: read_file(file, field="FILE") for file in files if is_script(file)}
-    found = share(sources, values)
+    parameters = share(sources, values)
     for file, source in sources.items():
-        with_parameters(file, source, found[file])  # Report an invalid value before the command starts any work.
-    return found
+        with_parameters(file, source, parameters[file])  # Report an invalid value before the command starts any work.
+    return parameters
 
 
 def read_module(
@@ -73,17 +73,19 @@ def read_module(
     """
     if is_script(file):
         built = build(file, parameters)
-        given = built.manifest if manifest is None else read_object(manifest, "--manifest")
-        return dataclasses.replace(built, manifest=manifest_for(built.code, given))
+        declared = built.manifest if manifest is None else read_object(manifest, "--manifest")
+        return dataclasses.replace(built, manifest=manifest_for(built.code, declared))
     code = read_file(file, field="FILE")
-    whole = manifest_for(code, read_object(manifest or _manifest_beside(file), "--manifest"))
+    full_manifest = manifest_for(code, read_object(manifest or _find_manifest(file), "--manifest"))
     # Uploaded code stays in the ledger forever, so we reject an invalid module here.
     from agentworld_sandbox import WasmSandbox
 
-    WasmSandbox().check(code, (ENTRIES[str(whole["kind"])],))
-    if (said := file.with_suffix(SUFFIX)).exists():
-        code, whole = embed_description(code, whole, read_file(said, field="FILE"), file=said.name)
-    return ModuleFile(code, whole)
+    WasmSandbox().check(code, (ENTRIES[str(full_manifest["kind"])],))
+    if (description_file := file.with_suffix(SUFFIX)).exists():
+        code, full_manifest = embed_description(
+            code, full_manifest, read_file(description_file, field="FILE"), file=description_file.name
+        )
+    return ModuleFile(code, full_manifest)
 
 
 def build(script: Path, parameters: Mapping[str, object] | None = None) -> ModuleFile:
@@ -96,7 +98,7 @@ def build(script: Path, parameters: Mapping[str, object] | None = None) -> Modul
     return ModuleFile(code, manifest, decode_text(source, field=script.name))
 
 
-def needed_files(file: Path) -> list[Path]:
+def dependency_files(file: Path) -> list[Path]:
     """Return the other files that a module depends on, including ones that do not exist yet.
 
     For a script, these are the sibling files that it may import, directly or indirectly. For WebAssembly, they are the
@@ -104,31 +106,33 @@ def needed_files(file: Path) -> list[Path]:
     """
     if not is_script(file):
         return [file.with_suffix(".json"), file.with_name(MANIFEST), file.with_suffix(SUFFIX)]
-    found = [file]
-    for path in found:  # The list grows during the loop, so indirect imports are scanned too.
+    files = [file]
+    for path in files:  # The list grows during the loop, so indirect imports are scanned too.
         try:
             source = path.read_bytes()
         except OSError:
             continue
         names = [name for words in _IMPORTS.findall(source) for part in words for name in part.decode().split(",")]
-        beside = dict.fromkeys(file.with_name(f"{name.split()[0]}.py") for name in names if name.strip())
-        found += [path for path in beside if path not in found]
-    return found[1:]
+        siblings = dict.fromkeys(file.with_name(f"{name.split()[0]}.py") for name in names if name.strip())
+        files += [path for path in siblings if path not in files]
+    return files[1:]
 
 
-def _manifest_beside(file: Path) -> Path:
+def _find_manifest(file: Path) -> Path:
     """Return the path of the manifest next to a WebAssembly file, or raise InvalidField if there is none."""
-    found = next((path for path in (file.with_suffix(".json"), file.with_name(MANIFEST)) if path.exists()), None)
-    if found is None:
-        own = file.with_suffix(".json")
-        remedy = f"write {own.name}, or name another file"
-        raise InvalidField(f"is required: there is no {own.name} beside {file}", field="--manifest", remedy=remedy)
-    return found
+    manifest_file = next(
+        (path for path in (file.with_suffix(".json"), file.with_name(MANIFEST)) if path.exists()), None
+    )
+    if manifest_file is None:
+        expected = file.with_suffix(".json")
+        remedy = f"write {expected.name}, or name another file"
+        raise InvalidField(f"is required: there is no {expected.name} beside {file}", field="--manifest", remedy=remedy)
+    return manifest_file
 
 
 def read_object(path: Path, field: str) -> dict[str, Any]:
     """Read a file that must contain a JSON object, or raise InvalidField."""
-    found = read_json(read_file(path, field=field), field)
-    if not isinstance(found, dict):
+    document = read_json(read_file(path, field=field), field)
+    if not isinstance(document, dict):
         raise InvalidField("must be a JSON object", field=field, value=path)
-    return found
+    return document

@@ -19,7 +19,7 @@ from agentworld_node.util.input_files import read_file
 _FIELD = "--world"
 
 
-class ModuleWorld:
+class StateFixture:
     """The state that a module can read in a local test call.
 
     It is loaded from a JSON file, and is empty if there is none. The file is written when a call changes rows.
@@ -27,12 +27,12 @@ class ModuleWorld:
 
     def __init__(self, file: Path | None):
         self._file = file
-        found = parse(read_file(file, field=_FIELD), field=_FIELD) if file is not None and file.exists() else {}
-        if not isinstance(found, dict):
+        values = parse(read_file(file, field=_FIELD), field=_FIELD) if file is not None and file.exists() else {}
+        if not isinstance(values, dict):
             raise InvalidField(
                 "must be a map of values by keys such as agent/ada and row/town/players/ada", field=_FIELD
             )
-        self._values: dict[str, Value] = found
+        self._values: dict[str, Value] = values
 
     def reader(self) -> StateReader:
         """Return a reader over the state, with the table sizes and position index that a real world would derive."""
@@ -47,18 +47,18 @@ class ModuleWorld:
                 case [word, _, *_], _ if word in READABLE and word not in ("agent", "row"):
                     pass
                 case _:
-                    says = "is nothing that modules read, such as row/town/players/ada or an agent with a position"
-                    raise InvalidField(says, field=_FIELD, value=key)
+                    message = "is nothing that modules read, such as row/town/players/ada or an agent with a position"
+                    raise InvalidField(message, field=_FIELD, value=key)
         for names, count in sizes.items():
             state[RowCount.key(*names).decode()] = RowCount(count).encode()
         return StateReader(StateDraft(Tree.of({key.encode(): data for key, data in state.items()})))
 
-    def keep(self, given: bytes, output: Value) -> None:
+    def save_rows(self, call_input: bytes, output: Value) -> None:
         """Write the row changes in a call's ``output`` back to the file. ``call_input`` identifies the module."""
         if self._file is None or not isinstance(output, dict) or not isinstance(rows := output.get("rows"), dict):
             return
         try:
-            match decode_value(given):
+            match decode_value(call_input):
                 case {"ctx": {"module_id": str(module)}}:
                     changed = {f"row/{module}/{key}": row for key, row in rows.items()}
                 case _:

@@ -11,46 +11,46 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus, Reconciliation
 from agentworld_client.util.text import listing
 from agentworld_node.cli.app import Answer
-from agentworld_node.cli.output import moment, print_pairs
+from agentworld_node.cli.output import format_time, print_pairs
 from agentworld_node.cli.world_view import print_world
 from agentworld_node.supervisor.status import WorldState
 
 
-async def status_of(url: str, world: WorldState) -> Answer:
+async def fetch_status_answer(url: str, world: WorldState) -> Answer:
     """Fetch the status of the node at ``url`` without retries, and return it with ``world`` as a command result."""
     async with GatewayClient(url, patience=0) as client:
         return status_answer(await client.status(), world)
 
 
-def status_answer(found: Mapping[str, Any], world: WorldState | None) -> Answer:
+def status_answer(document: Mapping[str, Any], world: WorldState | None) -> Answer:
     """Return a command result that shows a node's status document, preceded by the state of its world if known."""
 
-    def for_people() -> None:
-        node_status = NodeStatus.from_json(found)
+    def print_text() -> None:
+        node_status = NodeStatus.from_json(document)
         if world is not None:
             print_world(world)
         print_pairs(
-            f"Node {found['node_id']}",
+            f"Node {document['node_id']}",
             [
-                ("world", found["world_id"]),
-                ("roles", ", ".join(found["roles"])),
-                ("height", found["head"]["height"]),
-                ("state root", found["head"]["state_root"]),
-                ("epoch", found["directory"]["epoch"]),
-                ("writer", f"{found['writer']['holder'] or '-'} (term {found['writer']['term']})"),
-                ("revocations", _revocations(node_status)),
-                ("signing key", found["signing"]["active_key_id"] or "-"),
+                ("world", document["world_id"]),
+                ("roles", ", ".join(document["roles"])),
+                ("height", document["head"]["height"]),
+                ("state root", document["head"]["state_root"]),
+                ("epoch", document["directory"]["epoch"]),
+                ("writer", f"{document['writer']['holder'] or '-'} (term {document['writer']['term']})"),
+                ("revocations", _summarize_revocations(node_status)),
+                ("signing key", document["signing"]["active_key_id"] or "-"),
                 ("sync", _describe_sync(node_status)),
-                ("mempool", found["mempool"]["actions"]),
-                ("progress", found["consensus"]["message"]),
+                ("mempool", document["mempool"]["actions"]),
+                ("progress", document["consensus"]["message"]),
                 *_proposer_problems(node_status, world),
                 ("clocks", _summarize_clocks(node_status)),
                 # The listed peers do not include gateways, because no node depends on them.
-                ("peers", f"{len(found['peers']['connected'])} connected, {found['peers']['expected']} listed"),
+                ("peers", f"{len(document['peers']['connected'])} connected, {document['peers']['expected']} listed"),
             ],
         )
 
-    return Answer(found if world is None else {**found, "local_world": dataclasses.asdict(world)}, for_people)
+    return Answer(document if world is None else {**document, "local_world": dataclasses.asdict(world)}, print_text)
 
 
 def describe_clocks(status: NodeStatus) -> list[str]:
@@ -83,14 +83,14 @@ def _summarize_clocks(status: NodeStatus) -> str:
     return "; ".join(parts) or "-"
 
 
-def _revocations(said: NodeStatus) -> str:
-    return f"{len(said.revoked)} revoked keys, {agreement(said.reconciliation)}"
+def _summarize_revocations(status: NodeStatus) -> str:
+    return f"{len(status.revoked)} revoked keys, {describe_revocation_sync(status.reconciliation)}"
 
 
-def agreement(found: Reconciliation) -> str:
+def describe_revocation_sync(reconciliation: Reconciliation) -> str:
     """Describe which validators have a different list of revoked keys than this node, or state that all agree."""
-    if not found.compared_ms:
+    if not reconciliation.compared_ms:
         return "not compared by this node"
-    others = [item for item in found.members if item.state != "in_sync"]
-    says = [f"{item.node_id} {item.state} since {moment(item.since_ms)}" for item in others]
-    return ", ".join(says) or "all agree"
+    out_of_sync = [item for item in reconciliation.members if item.state != "in_sync"]
+    descriptions = [f"{item.node_id} {item.state} since {format_time(item.since_ms)}" for item in out_of_sync]
+    return ", ".join(descriptions) or "all agree"

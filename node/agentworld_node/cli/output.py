@@ -26,7 +26,7 @@ from agentworld_node.util.logs import PlainFormatter
 PIPE_WIDTH = 160
 """The line width if standard output is not a terminal. It fits a hash and its label on one line."""
 
-WIDEST = 64
+MAX_ALIGNED_WIDTH = 64
 """Cells wider than this do not widen their column, because that would pad all other rows with blanks."""
 
 # All text that rich prints passes through this function. The original drops only a few control characters, and a
@@ -45,7 +45,7 @@ def print_pairs(title: str, pairs: Iterable[tuple[str, object]]) -> None:
     Lines are neither wrapped nor truncated, so values can be copied intact from a narrow terminal.
     """
     console.print(Text(title, "italic"))
-    console.print(_aligned([[Text(name, "bold"), _cell(value)] for name, value in pairs]))
+    console.print(_align([[Text(name, "bold"), _cell(value)] for name, value in pairs]))
 
 
 def print_rows(columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty: str = "") -> None:
@@ -58,13 +58,13 @@ def print_rows(columns: Sequence[str], rows: Sequence[Sequence[object]], *, empt
 
 def rows_text(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Text:
     """Format a table with a header as rich text. A cell that is already a Text keeps its style."""
-    return _aligned([[Text(column, "bold") for column in columns], *(list(map(_cell, row)) for row in rows)])
+    return _align([[Text(column, "bold") for column in columns], *(list(map(_cell, row)) for row in rows)])
 
 
-def _aligned(rows: Sequence[Sequence[Text]]) -> Text:
+def _align(rows: Sequence[Sequence[Text]]) -> Text:
     """Join rows into lines with aligned columns. Cells wider than a hash are ignored when sizing a column."""
     widths = [
-        max((cell.cell_len for cell in column if cell.cell_len <= WIDEST), default=0)
+        max((cell.cell_len for cell in column if cell.cell_len <= MAX_ALIGNED_WIDTH), default=0)
         for column in zip(*rows, strict=True)
     ]
     lines = []
@@ -107,7 +107,7 @@ def _cell(value: object) -> Text:
     return value if isinstance(value, Text) else Text("-" if value is None else str(value))
 
 
-def moment(milliseconds: int) -> str:
+def format_time(milliseconds: int) -> str:
     """Format a Unix time in milliseconds for display. Returns a dash for 0, which means never."""
     return format_utc(milliseconds) if milliseconds else "-"
 

@@ -14,12 +14,12 @@ Advance = Callable[[int, int], None]
 
 
 @contextmanager
-def progress_bar(what: str) -> Iterator[Advance]:
+def progress_bar(label: str) -> Iterator[Advance]:
     """Show a progress bar while the context is open, and yield its callback. Nothing is shown without a terminal."""
     bar = Progress(
-        TextColumn(what), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), console=errors,
+        TextColumn(label), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), console=errors,
         transient=True, disable=not errors.is_terminal,
     )  # fmt: skip
     with bar:
-        task = bar.add_task(what, total=None)
+        task = bar.add_task(label, total=None)
         yield lambda done, goal: bar.update(task, completed=done, total=goal)

@@ -28,8 +28,8 @@ async def open_governor(
     """
     async with GatewayClient(gateway) as client:
         signers = governance_signers([key] if key else [], gateway, await client.directory())
-        counted = [] if approves is None else signer_key_ids(await read_proposal(client, approves))
-    signer = min(signers, key=lambda signer: signer.key_id in counted)
+        used_key_ids = [] if approves is None else signer_key_ids(await read_proposal(client, approves))
+    signer = min(signers, key=lambda signer: signer.key_id in used_key_ids)
     name = agent or f"governance-{signer.key_id[:12]}"
     async with connect(gateway, key=signer, agent=name, patience=30) as connected:
         await connected.register()
@@ -41,15 +41,15 @@ def signer_key_ids(record: ProposalRecord) -> list[object]:
     return [record.key_id, *(approval["key_id"] for approval in record.approvals)]
 
 
-def proposed_answer(found: dict[str, Any], key: Path | None, gateway: str) -> Answer:
+def proposed_answer(document: dict[str, Any], key: Path | None, gateway: str) -> Answer:
     """Return the command result for a new proposal, with its warnings and the command that shadows it."""
 
-    def for_people() -> None:
-        print_pairs("Done", [item for item in found.items() if item[0] != "warnings"])
-        print_warnings(found.get("warnings", []))
-        print_next_command("shadow", found["proposal"], key=key, gateway=gateway)
+    def print_text() -> None:
+        print_pairs("Done", [item for item in document.items() if item[0] != "warnings"])
+        print_warnings(document.get("warnings", []))
+        print_next_command("shadow", document["proposal"], key=key, gateway=gateway)
 
-    return Answer(found, for_people)
+    return Answer(document, print_text)
 
 
 def print_next_command(step: str, number: int, *options: str, key: Path | None, gateway: str) -> None:

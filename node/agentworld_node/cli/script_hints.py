@@ -9,36 +9,44 @@ from agentworld_client.description import example
 from agentworld_core.world.modules.rule_schema import Signatures
 
 
-def example_of(source: str) -> tuple[str, dict[str, Any]] | None:
+def find_example_action(source: str) -> tuple[str, dict[str, Any]] | None:
     """Return the first action kind that a script has a rule for, and a payload with placeholder values for its fields.
 
     Returns None if no rule handles a specific action kind.
     """
-    lines = _lines(source)
-    signatures = Signatures("", ast.Module(lines, []))
-    for function in lines:
+    statements = _parse_statements(source)
+    signatures = Signatures("", ast.Module(statements, []))
+    for function in statements:
         for decorator in getattr(function, "decorator_list", ()):
             match decorator:
                 case ast.Call(func=ast.Name("on"), args=[ast.Constant(str(kind))]) if "*" not in kind:
                     schema = signatures.payload(function) if isinstance(function, ast.FunctionDef) else None
-                    return kind, example(schema) if schema else dict.fromkeys(_fields(function), 1)
+                    return kind, example(schema) if schema else dict.fromkeys(_payload_fields(function), 1)
     return None
 
 
-def start_of(source: str) -> str:
+def initial_state_fingerprint(source: str) -> str:
     """Return a fingerprint of the initial state that a script declares, which ignores formatting and comments.
 
     It covers the top-level ``start(...)`` calls and the assignments to the names that they use.
     """
-    body = _lines(source)
-    calls = [line.value for line in body if isinstance(line, ast.Expr) and isinstance(line.value, ast.Call)]
+    body = _parse_statements(source)
+    calls = [
+        statement.value
+        for statement in body
+        if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Call)
+    ]
     starts = [call for call in calls if isinstance(call.func, ast.Name) and call.func.id == "start"]
     names = {part.id for call in starts for part in ast.walk(call) if isinstance(part, ast.Name)}
-    values = [line for line in body if isinstance(line, ast.Assign) and names.intersection(map(_name, line.targets))]
-    return "\n".join(map(_written, [*values, *starts]))
+    assignments = [
+        statement
+        for statement in body
+        if isinstance(statement, ast.Assign) and names.intersection(map(_target_name, statement.targets))
+    ]
+    return "\n".join(map(_serialize, [*assignments, *starts]))
 
 
-def _lines(source: str) -> list[ast.stmt]:
+def _parse_statements(source: str) -> list[ast.stmt]:
     """Return the top-level statements of a script, or an empty list if it is nested too deeply to parse.
 
     A script at the parser's limit can fail here even though it was parsed successfully for the build.
@@ -49,33 +57,33 @@ def _lines(source: str) -> list[ast.stmt]:
         return []
 
 
-def _name(target: ast.expr) -> str:
+def _target_name(target: ast.expr) -> str:
     return target.id if isinstance(target, ast.Name) else ""
 
 
-def _written(code: ast.AST) -> str:
+def _serialize(code: ast.AST) -> str:
     """Serialize a syntax tree so that equal code gives equal text.
 
     ``ast.unparse`` would fail on very long expressions.
     """
     return " ".join(
-        f"{type(part).__name__}{[len(value) if isinstance(value, list) else value for value in _values(part)]}"
+        f"{type(part).__name__}{[len(value) if isinstance(value, list) else value for value in _non_node_fields(part)]}"
         for part in ast.walk(code)
     )
 
 
-def _values(part: ast.AST) -> list[object]:
+def _non_node_fields(part: ast.AST) -> list[object]:
     return [value for _, value in ast.iter_fields(part) if not isinstance(value, ast.AST)]
 
 
-def _fields(function: ast.stmt) -> list[str]:
+def _payload_fields(function: ast.stmt) -> list[str]:
     """Return the names of the ``action.payload`` fields that a function reads, in source order."""
-    found = []
+    accesses = []
     for part in ast.walk(function):
         match part:
             case ast.Subscript(value=ast.Attribute(attr="payload"), slice=ast.Constant(str(name))):
-                found.append((part.lineno, part.col_offset, name))
+                accesses.append((part.lineno, part.col_offset, name))
             case ast.Call(func=ast.Attribute(value=ast.Attribute(attr="payload"), attr="get"), args=[first, *_]):
                 if isinstance(first, ast.Constant) and isinstance(first.value, str):
-                    found.append((part.lineno, part.col_offset, first.value))
-    return list(dict.fromkeys(name for _, _, name in sorted(found)))
+                    accesses.append((part.lineno, part.col_offset, first.value))
+    return list(dict.fromkeys(name for _, _, name in sorted(accesses)))

@@ -15,12 +15,12 @@ from agentworld_node.supervisor.share_links import Wish
 AT_VARIABLE = "AGENTWORLD_SHARE_AT"
 
 
-def usual_wish() -> Wish:
+def default_share_request() -> Wish:
     """Return the request that ``--share`` sends, which takes the address from AGENTWORLD_SHARE_AT."""
     return Wish(at=os.environ.get(AT_VARIABLE, ""))
 
 
-async def invite(folder: Path, wish: Wish | None = None) -> Answer:
+async def share_world(world_dir: Path, request: Wish | None = None) -> Answer:
     """Send a share request to a running world's supervisor, and return the links as a command result."""
-    links = await ControlClient(running_supervisor(folder)).share(wish or usual_wish())
+    links = await ControlClient(running_supervisor(world_dir)).share(request or default_share_request())
     return Answer({"shared": links}, lambda: print_links(links) if links else console.print("the world is not shared"))

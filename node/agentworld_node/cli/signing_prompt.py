@@ -39,16 +39,16 @@ def own_directory(world_id: str, signer_key_ids: Collection[str] = ()) -> Direct
     directories: list[Directory] = []
     genesis_hashes: set[str] = set()
     for world in local_worlds():
-        home = WorldFolder(world.folder)
+        world_files = WorldFolder(world.folder)
         try:
-            genesis = home.genesis()
+            genesis = world_files.genesis()
         except InvalidField as error:
             # Damaged files of an unrelated world must not prevent signing.
             errors.print(f"warning: {error}", markup=False)
             continue
         if genesis is None or genesis.world_id != world_id:
             continue
-        directory = home.last_directory() or genesis.directory
+        directory = world_files.last_directory() or genesis.directory
         if not signer_key_ids or any(key.key_id in signer_key_ids for key in directory.governance):
             directories.append(directory)
             genesis_hashes.add(genesis_hash(genesis))

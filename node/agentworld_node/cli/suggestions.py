@@ -9,15 +9,15 @@ from pathlib import Path
 from agentworld_node.cli.options import DEFAULT_GATEWAY
 
 
-def format_command(*words: object, gateway: str | None = None, key: Path | None = None) -> str:
+def format_command(*arguments: object, gateway: str | None = None, key: Path | None = None) -> str:
     """Return a shell-quoted ``agentworld`` command line to suggest to the user.
 
     ``--key`` is appended if ``key`` is set, and ``--gateway`` if ``gateway`` differs from the default.
     """
-    usual = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
+    default_gateways = None, os.environ.get("AGENTWORLD_GATEWAY") or DEFAULT_GATEWAY
     options: list[object] = []
     if key is not None:
         options += ["--key", key]
-    if gateway not in usual:
+    if gateway not in default_gateways:
         options += ["--gateway", gateway]
-    return shlex.join(["agentworld", *map(str, (*words, *options))])
+    return shlex.join(["agentworld", *map(str, (*arguments, *options))])

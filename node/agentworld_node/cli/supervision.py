@@ -11,30 +11,30 @@ from agentworld_node.supervisor.lockfile import Lock
 from agentworld_node.supervisor.world_dir import WorldFolder
 from agentworld_node.util.logs import LogFormatter
 
-LOG_BYTES = 8 * 1024 * 1024
+MAX_LOG_BYTES = 8 * 1024 * 1024
 
 
-def log_to(path: Path) -> None:
+def log_to_file(path: Path) -> None:
     """Send the log of this process to a size-limited, rotating file."""
-    handler = logging.handlers.RotatingFileHandler(path, maxBytes=LOG_BYTES, backupCount=1)
+    handler = logging.handlers.RotatingFileHandler(path, maxBytes=MAX_LOG_BYTES, backupCount=1)
     handler.setFormatter(LogFormatter())
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     # On a full disk every log call fails, and would otherwise print a traceback.
     logging.raiseExceptions = False
 
 
-def migration_notices(folder: Path) -> list[str]:
+def migration_notices(world_dir: Path) -> list[str]:
     """Return a notice for each node whose data directory the next start will migrate."""
-    return [migration_notice(data) for data in sorted(folder.glob("nodes/*/data")) if is_former(data)]
+    return [migration_notice(data) for data in sorted(world_dir.glob("nodes/*/data")) if is_former(data)]
 
 
-def clear_world(folder: Path) -> list[str]:
+def clear_world(world_dir: Path) -> list[str]:
     """Delete the blocks and keys of a stopped world, and return the names of unrelated files that were left in
     place.
     """
-    lock = Lock(folder)
+    lock = Lock(world_dir)
     lock.acquire()
     try:
-        return WorldFolder(folder).clear()
+        return WorldFolder(world_dir).clear()
     finally:
         lock.release()

@@ -10,40 +10,40 @@ from typing import Any
 from agentworld_core.errors import AgentWorldError, InvalidField
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.keyboard import single_keys
-from agentworld_node.cli.local_worlds import folder_behind
+from agentworld_node.cli.local_worlds import world_dir_for_gateway
 from agentworld_node.cli.output import console, print_error
 from agentworld_node.cli.suggestions import format_command
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.time_control import SPEEDS
 
-KEYS = "keys: space pauses and goes on, s makes one step, + is faster, - is slower"
+KEYS_HELP = "keys: space pauses and goes on, s makes one step, + is faster, - is slower"
 
 
 def supervisor_client(gateway: str) -> ControlClient:
     """Return a client for the supervisor of the local world behind ``gateway``, or raise InvalidField."""
-    folder = folder_behind(gateway)
-    if folder is None:
-        says = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
-        raise InvalidField(says, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
-    return ControlClient(running_supervisor(folder))
+    world_dir = world_dir_for_gateway(gateway)
+    if world_dir is None:
+        message = "time is held only in a world that `agentworld up` or `agentworld dev` runs on this machine"
+        raise InvalidField(message, field="--gateway", value=gateway, remedy="`agentworld list` shows those")
+    return ControlClient(running_supervisor(world_dir))
 
 
-def describe_time(now: Mapping[str, Any]) -> str:
+def describe_time(time_state: Mapping[str, Any]) -> str:
     """Describe a supervisor's time control state in one sentence: whether the world is paused, and its speed."""
-    fast = "" if now["speed"] == 1 else f"{now['speed']} times as fast"
-    if now["paused"]:
-        at = "" if now["beat"] is None else f" after beat {now['beat']}"
-        speed_note = f"; it will run {fast}" if fast else ""
-        return f"the world is paused{at}{speed_note}"
-    if now.get("beat_postponed"):
+    speed_text = "" if time_state["speed"] == 1 else f"{time_state['speed']} times as fast"
+    if time_state["paused"]:
+        beat_text = "" if time_state["beat"] is None else f" after beat {time_state['beat']}"
+        speed_note = f"; it will run {speed_text}" if speed_text else ""
+        return f"the world is paused{beat_text}{speed_note}"
+    if time_state.get("beat_postponed"):
         return "actions are committed, but time stands still because the beat is postponed; see agentworld status"
-    if fast and now["beat"] is None:
-        return f"the world runs; beats would come {fast}, but no rule listens to them"
-    return f"the world runs {fast or 'at its usual speed'}"
+    if speed_text and time_state["beat"] is None:
+        return f"the world runs; beats would come {speed_text}, but no rule listens to them"
+    return f"the world runs {speed_text or 'at its usual speed'}"
 
 
-async def follow_keys(gateway: str, *, stays: bool) -> None:
+async def handle_time_keys(gateway: str, *, world_outlives: bool) -> None:
     """Pause, step and change the speed of a world on key presses, until cancelled. Without a terminal, only wait.
 
     ``world_outlives`` means that the world keeps running after this command. If the user leaves such a world paused, a
@@ -52,31 +52,31 @@ async def follow_keys(gateway: str, *, stays: bool) -> None:
     if not (sys.stdin and sys.stdin.isatty()):
         await asyncio.Future()
     async with single_keys(sys.stdin.fileno()) as pressed:
-        console.print(KEYS, style="dim")
-        now: dict[str, Any] = {}
+        console.print(KEYS_HELP, style="dim")
+        time_state: dict[str, Any] = {}
         try:
             while key := await pressed.get():
                 try:
                     control = supervisor_client(gateway)
-                    if wish := _wish_of(key, await control.time({})):
-                        now = await control.time(wish)
-                        console.print(describe_time(now), style="cyan")
+                    if request := _request_for_key(key, await control.time({})):
+                        time_state = await control.time(request)
+                        console.print(describe_time(time_state), style="cyan")
                 except AgentWorldError as error:
                     print_error(error, Output.table)
         finally:
-            if stays and now.get("paused"):
+            if world_outlives and time_state.get("paused"):
                 console.print(
                     f"you have paused the world; it runs again with: {format_command('time', 'run', gateway=gateway)}"
                 )
 
 
-def _wish_of(key: bytes, now: Mapping[str, Any]) -> dict[str, Any] | None:
+def _request_for_key(key: bytes, time_state: Mapping[str, Any]) -> dict[str, Any] | None:
     """Return the time control request for a key press, or None if the key has no function."""
-    place = SPEEDS.index(now["speed"])
-    wishes: dict[bytes, dict[str, Any]] = {
-        b" ": {"do": "run" if now["paused"] else "pause"},
+    speed_index = SPEEDS.index(time_state["speed"])
+    requests: dict[bytes, dict[str, Any]] = {
+        b" ": {"do": "run" if time_state["paused"] else "pause"},
         b"s": {"do": "step"},
-        b"+": {"speed": SPEEDS[min(place + 1, len(SPEEDS) - 1)]},
-        b"-": {"speed": SPEEDS[max(place - 1, 0)]},
+        b"+": {"speed": SPEEDS[min(speed_index + 1, len(SPEEDS) - 1)]},
+        b"-": {"speed": SPEEDS[max(speed_index - 1, 0)]},
     }
-    return wishes.get(key)
+    return requests.get(key)

@@ -18,7 +18,7 @@ def new_sandbox() -> Sandbox:
 def print_verification_report(report: VerificationReport, *, pinned: bool) -> None:
     """Print the summary of a successful verification. ``pinned`` is true if the user gave the genesis hash."""
     replay = report.replayed
-    how = "hashes, links, signatures, certificates" + (", every batch executed again" if replay else "")
+    checks = "hashes, links, signatures, certificates" + (", every batch executed again" if replay else "")
     print_pairs(
         "Verified and replayed" if replay else "Verified",
         [
@@ -26,7 +26,7 @@ def print_verification_report(report: VerificationReport, *, pinned: bool) -> No
             ("genesis", report.genesis_hash + ("" if pinned else "  (as it is there; pin it: --genesis-hash)")),
             ("governance keys", ", ".join(report.governance_keys)),
             ("heights", f"{report.from_height} to {report.height}"),
-            ("checked", how),
+            ("checked", checks),
             ("actions", report.actions),
             ("directory epoch", report.epoch),
             *(

@@ -21,20 +21,20 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.manifests.resources import GROUP, World
 from agentworld_node.cli.local_worlds import (
-    default_base,
-    default_folder,
+    default_base_dir,
+    default_world_dir,
     local_world,
     local_worlds,
-    named_folder,
     project_of,
-    words_for,
+    world_arguments,
+    world_dir_by_name,
 )
 from agentworld_node.cli.output import errors
 from agentworld_node.supervisor.manifests import Reading, parse_documents, read_manifests
 from agentworld_node.supervisor.world_dir import WorldFolder
 
 DEFAULT_NAME = "aurora"
-FILE = "world.yaml"
+MANIFEST_FILE = "world.yaml"
 TEMPLATE = """\
 # A world of one validator. `agentworld up` in this folder runs it; `agentworld apply` changes it while it runs.
 # `kubectl apply -f world.yaml` runs the same on Kubernetes.
@@ -57,7 +57,7 @@ spec:
 
 
 @dataclass(frozen=True)
-class Choice:
+class WorldChoice:
     """A selected world: its directory, its manifest files, and their parsed content (``reading``)."""
 
     folder: Path
@@ -78,59 +78,59 @@ class Choice:
         return ""
 
 
-def choose(name: str | None, files: Sequence[Path], data: Path | None) -> Choice:
+def choose_world(name: str | None, files: Sequence[Path], data: Path | None) -> WorldChoice:
     """Select the world to operate on from the WORLD argument, the ``--file`` options and ``--data``.
 
     Raises InvalidField if the selection is ambiguous or contradictory, and NotFound if the named world does not exist.
     """
     if name is not None:
-        return _named(name, files, data)
+        return _choose_by_name(name, files, data)
     if not files and (data is None or local_world(data) is None):
         files = default_manifest_files()
     if files:
-        return given(files, data)
+        return choose_from_manifests(files, data)
     if data is None:
-        worlds = [world for world in local_worlds() if world.folder.parent == default_base()]
+        worlds = [world for world in local_worlds() if world.folder.parent == default_base_dir()]
         if len(worlds) > 1:
-            ways = " or ".join(f"`agentworld up {words_for(world.folder)}`" for world in worlds)
-            raise InvalidField("there are several worlds", field="WORLD", remedy=f"name one: {ways}")
-        data = worlds[0].folder if worlds else default_base() / DEFAULT_NAME
+            commands = " or ".join(f"`agentworld up {world_arguments(world.folder)}`" for world in worlds)
+            raise InvalidField("there are several worlds", field="WORLD", remedy=f"name one: {commands}")
+        data = worlds[0].folder if worlds else default_base_dir() / DEFAULT_NAME
     if local_world(data) is not None:
-        return Choice(data)
+        return WorldChoice(data)
     _refuse_node_data(data)
-    return Choice(data, reading=small_world())
+    return WorldChoice(data, reading=minimal_manifests())
 
 
-def given(files: Sequence[Path], data: Path | None) -> Choice:
+def choose_from_manifests(files: Sequence[Path], data: Path | None) -> WorldChoice:
     """Read manifest files, and select the world that they describe."""
     reading = read_manifests(files)
-    return Choice(data or default_folder(reading), tuple(files), reading)
+    return WorldChoice(data or default_world_dir(reading), tuple(files), reading)
 
 
-def small_world(name: str = DEFAULT_NAME, **spec: Any) -> Reading:
+def minimal_manifests(name: str = DEFAULT_NAME, **spec: Any) -> Reading:
     """Return the parsed manifests that ``agentworld init`` would write, with ``spec`` merged into the World's spec."""
     documents = list(yaml.safe_load_all(TEMPLATE.format(name=name)))
     documents[0]["spec"].update(spec)
     return parse_documents(("the manifests of `agentworld init`", document) for document in documents)
 
 
-def other_project(choice: Choice) -> str:
+def conflicting_project(choice: WorldChoice) -> str:
     """Return the project directory that the selected world was last run from, if it differs from the current one.
 
     Two projects may use the same world name, and would then share one world directory. Returns an empty string if there
     is no conflict, or if the other project has been deleted.
     """
-    before = project_of(choice.folder)
-    if not choice.project or before in ("", choice.project):
+    previous = project_of(choice.folder)
+    if not choice.project or previous in ("", choice.project):
         return ""
-    return before if Path(before).exists() else ""
+    return previous if Path(previous).exists() else ""
 
 
-def check_project(choice: Choice, *, ask: bool) -> None:
+def check_project(choice: WorldChoice, *, ask: bool) -> None:
     """Warn if the selected world belongs to another project. With ``ask``, on a terminal, exit unless the user
     confirms.
     """
-    other = other_project(choice)
+    other = conflicting_project(choice)
     if not other:
         return
     errors.print(
@@ -142,26 +142,26 @@ def check_project(choice: Choice, *, ask: bool) -> None:
         raise typer.Exit(1)
 
 
-def store_secrets(choice: Choice) -> list[str]:
+def store_secrets(choice: WorldChoice) -> list[str]:
     """Store the Secrets that the selected World refers to, and return a notice for each one that is missing."""
-    home, reading = WorldFolder(choice.folder), choice.reading
+    world_files, reading = WorldFolder(choice.folder), choice.reading
     worlds = [item.resource for item in reading.given if isinstance(item.resource, World)]
-    return [line for world in worlds for line in home.keep_secrets(reading.secrets, world.spec.secrets)]
+    return [line for world in worlds for line in world_files.keep_secrets(reading.secrets, world.spec.secrets)]
 
 
-def _named(name: str, files: Sequence[Path], data: Path | None) -> Choice:
+def _choose_by_name(name: str, files: Sequence[Path], data: Path | None) -> WorldChoice:
     """Select an existing world by its name."""
     if Path(name).is_file():
         remedy = f"agentworld up -f {shlex.quote(name)}"
         raise InvalidField("is a file, and not the name of a world", field="WORLD", value=name, remedy=remedy)
-    folder = named_folder(name, data)
+    world_dir = world_dir_by_name(name, data)
     if files:
         raise InvalidField("the manifests name the world", field="WORLD", value=name, remedy="leave it out, or -f")
-    if local_world(folder) is None:
-        known = ", ".join(world.name for world in local_worlds() if world.folder.parent == default_base()) or "none"
-        remedy = f"there are: {known}; `agentworld init {name}` writes the manifests of a new one"
+    if local_world(world_dir) is None:
+        names = ", ".join(world.name for world in local_worlds() if world.folder.parent == default_base_dir()) or "none"
+        remedy = f"there are: {names}; `agentworld init {name}` writes the manifests of a new one"
         raise NotFound("there is no world of this name", field="WORLD", value=name, remedy=remedy)
-    return Choice(folder)
+    return WorldChoice(world_dir)
 
 
 def default_manifest_files() -> list[Path]:
@@ -170,17 +170,17 @@ def default_manifest_files() -> list[Path]:
     Other programs use the same file name.
     """
     try:
-        return [Path(FILE)] if GROUP.encode() in Path(FILE).read_bytes() else []
+        return [Path(MANIFEST_FILE)] if GROUP.encode() in Path(MANIFEST_FILE).read_bytes() else []
     except OSError:
         return []
 
 
-def _refuse_node_data(folder: Path) -> None:
+def _refuse_node_data(directory: Path) -> None:
     """Raise InvalidField if ``directory`` has a format 1 block log, and so belongs to one node instead of a world."""
-    if (folder / "log").is_dir():
+    if (directory / "log").is_dir():
         raise InvalidField(
             "holds the blocks of a world, and not the keys that could add one",
             field="--data",
-            value=folder,
-            remedy=f"look at it: `agentworld verify {words_for(folder).removeprefix('--data ')}`",
+            value=directory,
+            remedy=f"look at it: `agentworld verify {world_arguments(directory).removeprefix('--data ')}`",
         )

@@ -15,24 +15,26 @@ from agentworld_node.ledger.offline import FolderSource
 
 
 @asynccontextmanager
-async def open_source(place: str) -> AsyncIterator[WorldSource]:
+async def open_source(location: str) -> AsyncIterator[WorldSource]:
     """Open a node's address, a data directory or an archive as a source. Raises NotFound if a path does not exist."""
-    if _is_remote(place):
-        async with GatewayClient(place) as client:
+    if _is_remote(location):
+        async with GatewayClient(location) as client:
             yield client
         return
-    source = _local(Path(place))
+    source = _open_path(Path(location))
     try:
         yield source
     finally:
         source.close()
 
 
-def _is_remote(place: str) -> bool:
-    return place.lower().startswith(("http://", "https://")) or (not Path(place).exists() and is_address(place))
+def _is_remote(location: str) -> bool:
+    return location.lower().startswith(("http://", "https://")) or (
+        not Path(location).exists() and is_address(location)
+    )
 
 
-def _local(path: Path) -> ArchiveSource | FolderSource:
+def _open_path(path: Path) -> ArchiveSource | FolderSource:
     if path.is_file():
         return ArchiveSource(path)
     if not path.is_dir():

@@ -24,7 +24,7 @@ from agentworld_node.supervisor.status import ANSWERING, WorldState, differences
 from agentworld_node.util.logs import local_time
 
 HEARTBEAT_SECONDS = 10.0
-SHOWN_EVENTS = 6
+MAX_SHOWN_EVENTS = 6
 _STYLES = {
     "Voting": "green",
     "Serving": "green",
@@ -36,14 +36,14 @@ _STYLES = {
 }
 
 
-class _Folded:
+class _Wrapped:
     """A rich renderable that wraps long lines, which a live display would otherwise cut at the terminal's edge."""
 
-    def __init__(self, inside: RenderableType):
-        self._inside = inside
+    def __init__(self, renderable: RenderableType):
+        self._renderable = renderable
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        yield from console.render(self._inside, options.update(no_wrap=False, overflow="fold"))
+        yield from console.render(self._renderable, options.update(no_wrap=False, overflow="fold"))
 
 
 class LiveView:
@@ -58,17 +58,17 @@ class LiveView:
         self._live.__enter__()
         return self
 
-    def __exit__(self, *ended: Any) -> None:
-        self._live.__exit__(*ended)
+    def __exit__(self, *exc_info: Any) -> None:
+        self._live.__exit__(*exc_info)
 
     def show(self, state: WorldState) -> None:
         """Redraw the display with a new state."""
         if self._last is not None:
             now = time.strftime("%H:%M:%S")
             self._events += [f"{now} {line}" for line in differences(self._last, state)]
-            del self._events[:-SHOWN_EVENTS]
+            del self._events[:-MAX_SHOWN_EVENTS]
         self._last = state
-        self._live.update(_Folded(Group(world_table(state), *(Text(line, style="dim") for line in self._events))))
+        self._live.update(_Wrapped(Group(world_table(state), *(Text(line, style="dim") for line in self._events))))
 
 
 class PlainView:
@@ -82,13 +82,13 @@ class PlainView:
 
     def show(self, state: WorldState) -> None:
         """Write the changes since the previous state, and the summary line if it is due."""
-        lines = differences(self._last or _begun(state), state)
+        lines = differences(self._last or _without_problems(state), state)
         for line in lines:
-            self._write(_dated(line))
+            self._write(_with_timestamp(line))
         self._last = state
         now = time.monotonic()
         if state.height != self._shown_height and now >= self._next_heartbeat and state.phase == "Running":
-            self._write(_dated(headline(state)))
+            self._write(_with_timestamp(headline(state)))
             self._shown_height = state.height
             self._next_heartbeat = now + HEARTBEAT_SECONDS
 
@@ -105,7 +105,7 @@ class JsonView:
         self._last = state
 
 
-def _begun(state: WorldState) -> WorldState:
+def _without_problems(state: WorldState) -> WorldState:
     """Return a state with its failures and problems removed.
 
     The first state is compared with this baseline, so that problems that exist from the start are reported too.
@@ -165,24 +165,24 @@ def print_world(state: WorldState) -> None:
             (item.key_id, item.reason, item.applied_by, ", ".join(item.pending_nodes)) for item in state.revocations
         ]
         console.print(rows_text(["Revoked", "Reason", "Confirmed by", "Pending"], rows))
-    if saved := state.storage.bucket_height:
-        console.print(f"[green]backup[/] the bucket has all blocks up to {saved}")
-    if command := watching(state):
+    if bucket_height := state.storage.bucket_height:
+        console.print(f"[green]backup[/] the bucket has all blocks up to {bucket_height}")
+    if command := observe_command(state):
         console.print(f"observe it: {command}", markup=False)
-    print_links(state.shared, code=False)
+    print_links(state.shared, qr_code=False)
     for problem in state.problems:
         console.print(f"[red]problem[/] {escape(problem)}")
     for note in state.notes:
         console.print(f"[yellow]note[/] {escape(note)}")
 
 
-def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
+def print_links(links: Mapping[str, str], *, qr_code: bool = True) -> None:
     """Print the share links of a world, if any. With ``qr_code``, add a QR code of the play link and usage hints."""
     if not links:
         return
     names = {"play": "to play", "look": "to look", "fingerprint": "SHA-256", "to": "proxy to"}
     print_pairs("Invite others", [(names[name], text) for name, text in links.items()])
-    if code:
+    if qr_code:
         import segno
 
         rows = [*segno.make_qr(links["play"], error="L").matrix_iter(border=4)]
@@ -192,31 +192,31 @@ def print_links(links: Mapping[str, str], *, code: bool = True) -> None:
             # background without colors.
             line = "".join("█▀▄ "[2 * above + below] for above, below in zip(upper, lower, strict=True))
             console.print(line, style="bright_white on black", no_wrap=True)
-    if code and "fingerprint" in links:
+    if qr_code and "fingerprint" in links:
         console.print("Browsers warn once: the world has made its certificate itself. It has the SHA-256 above.")
         _print_addresses(urlsplit(links["play"]).hostname)
 
 
 def _print_addresses(host: str | None) -> None:
     """Print the network interface that the links use, and the commands that share the world on the other interfaces."""
-    found = interfaces.list_interfaces()
-    for interface in found:
+    all_interfaces = interfaces.list_interfaces()
+    for interface in all_interfaces:
         if interface.address == host:
             console.print(f"The links use {host}, the address of {interface}.")
-    if others := [interface for interface in found if interface.address != host]:
+    if others := [interface for interface in all_interfaces if interface.address != host]:
         console.print("If your guests are in another network of this machine:")
         for interface in others:
             console.print(f"  agentworld share --at {interface.address}  # {interface}")
 
 
-def watching(state: WorldState) -> str:
+def observe_command(state: WorldState) -> str:
     """Return the ``agentworld observe`` command line for a world, or an empty string if no node has an address yet."""
     file = Path(state.data) / PEERS_FILE
     peers = read_peers(file, own="") if file.exists() else ()
     answering = [node.node_id for node in state.nodes if node.phase in ANSWERING]
     peer = min(peers, key=lambda peer: peer.node_id not in answering, default=None)
-    about = ("--world", state.world_id, "--genesis-hash", state.genesis_hash)
-    return shlex.join(["agentworld", "observe", *about, "--peer", peer.addresses[0]]) if peer else ""
+    world_options = ("--world", state.world_id, "--genesis-hash", state.genesis_hash)
+    return shlex.join(["agentworld", "observe", *world_options, "--peer", peer.addresses[0]]) if peer else ""
 
 
 def key_rows(state: WorldState) -> list[tuple[object, ...]]:
@@ -237,5 +237,5 @@ def key_rows(state: WorldState) -> list[tuple[object, ...]]:
     ]
 
 
-def _dated(line: str) -> str:
+def _with_timestamp(line: str) -> str:
     return f"{local_time(time.time())} {line}"

@@ -343,7 +343,7 @@ async def test_what_is_submitted_while_the_world_has_no_quorum_reaches_the_other
 ) -> None:
     draft, file = world.removing("di").signed(world["ada"].signer), tmp_path / "remove.cbor"
     file.write_bytes(draft.encode())
-    monkeypatch.setattr(governance, "folder_behind", lambda _gateway: world["ada"].home.folder)
+    monkeypatch.setattr(governance, "world_dir_for_gateway", lambda _gateway: world["ada"].home.folder)
     monkeypatch.setattr(governance, "GatewayClient", lambda _at: nullcontext(SharedClient("ada-0", world.chain)))
     world.chain.behind.update(AT_FIRST)
     done = await asyncio.to_thread(CliRunner().invoke, app, ["governance", "submit", str(file)])

@@ -15,7 +15,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_core.world.modules.description import embed_description
 from agentworld_core.world.modules.manifest import parse_manifest
-from agentworld_node.cli.module_files import needed_files, read_module
+from agentworld_node.cli.module_files import dependency_files, read_module
 from agentworld_sandbox.scripts import build_script
 from tests.described import HARBOUR
 from tests.unit.node.cli.test_cli import invoke
@@ -32,7 +32,7 @@ def pay(field):
 async def test_a_program_and_the_commands_make_the_same_module_of_the_files():
     module = read_module(FOLDER / "purse.wasm")
     assert module.manifest == MANIFEST | {"wasm_hash": content_id(module.code)} != MANIFEST
-    assert FOLDER / "purse.description.json" in needed_files(FOLDER / "purse.wasm")
+    assert FOLDER / "purse.description.json" in dependency_files(FOLDER / "purse.wasm")
     async with World([FOLDER / "purse.wasm"]).connect(agent="ada") as ada:
         await ada.register()
         purse = (await ada.client.description())["modules"]["purse"]

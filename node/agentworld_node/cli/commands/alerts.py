@@ -8,7 +8,7 @@ from agentworld_core.alerts.commands import TEST
 from agentworld_node.cli.alert_requests import fetch_validator_status, send_alerts_command, validator_urls
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node, NodeKey
-from agentworld_node.cli.output import console, moment, print_rows
+from agentworld_node.cli.output import console, format_time, print_rows
 
 alerts_app = command_group("alerts", "See whether alerts arrive, and test where they go.")
 
@@ -31,7 +31,7 @@ async def list_alerts(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> 
             (alert.raised_ms, alert.node_id, alert.code) for status in statuses for alert in status.alerts.last
         )
         if raised:
-            print_rows(["Raised", "About", "Code"], [[moment(raised_ms), *rest] for raised_ms, *rest in raised])
+            print_rows(["Raised", "About", "Code"], [[format_time(raised_ms), *rest] for raised_ms, *rest in raised])
         for status in statuses:
             for sink in status.alerts.sinks:
                 if sink.error:

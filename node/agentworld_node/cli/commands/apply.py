@@ -14,7 +14,7 @@ from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.apply_results import applied_answer
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.options import MANIFEST_FILES, Data, OutputOption
-from agentworld_node.cli.world_choice import check_project, default_manifest_files, given, store_secrets
+from agentworld_node.cli.world_choice import check_project, choose_from_manifests, default_manifest_files, store_secrets
 from agentworld_node.supervisor.client import ControlClient, until_settled
 from agentworld_node.supervisor.desired import Applied
 from agentworld_node.supervisor.lockfile import running_supervisor
@@ -47,7 +47,7 @@ def apply(
     files = filename or default_manifest_files()
     if not files:
         raise InvalidField("is required: there is no world.yaml in this folder", field="--file")
-    choice = given(files, data)
+    choice = choose_from_manifests(files, data)
     if data is None:
         check_project(choice, ask=output is not Output.json and not dry_run)
     applied = asyncio.run(apply_manifests())

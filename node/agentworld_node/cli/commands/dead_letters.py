@@ -15,7 +15,7 @@ from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.alert_requests import send_alerts_command, validator_urls
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node, NodeKey
-from agentworld_node.cli.output import console, errors, moment, print_pairs, print_rows
+from agentworld_node.cli.output import console, errors, format_time, print_pairs, print_rows
 
 PAGE_SIZE = 256
 MAX_LETTERS_PER_COMMAND = 1024
@@ -44,7 +44,7 @@ async def list_letters(
     columns = ["Validator", "Number", "Since", "Code", "About", "Sink", "Attempts", "Last answer"]
     rows = [
         [
-            *(letter["node_id"], letter["number"], moment(letter["died_ms"])),
+            *(letter["node_id"], letter["number"], format_time(letter["died_ms"])),
             *(letter["alert"]["code"], letter["alert"]["node_id"], letter["sink"]),
             *(letter["attempts"], letter["error"] or "there was no room to wait"),
         ]
@@ -67,7 +67,7 @@ async def show_letter(
             "there is no such dead letter", field="NUMBER", value=number, remedy="it may have been delivered"
         )
     summary = {
-        name.removesuffix("_ms"): moment(value) if name.endswith("_ms") else value
+        name.removesuffix("_ms"): format_time(value) if name.endswith("_ms") else value
         for name, value in {**letters[0]["alert"], **letters[0]}.items()
         if name != "alert"
     }
@@ -138,7 +138,7 @@ async def _single_validator_url(node: str | None, gateway: str) -> str:
 
     Each validator numbers its dead letters independently, so this raises InvalidField if there are several candidates.
     """
-    urls = await validator_urls(node, gateway, silent=True)
+    urls = await validator_urls(node, gateway, include_unresponsive=True)
     if len(urls) != 1:
         raise InvalidField("is required: each validator numbers its own letters", field="--node")
     return urls[0]

@@ -50,29 +50,29 @@ from agentworld_core.world.modules.sandbox import initial_state
 from agentworld_core.world.modules.state_records import ActiveRecord, ModuleStateRecord, RegistryRecord
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.cli.app import app, command
-from agentworld_node.cli.event_lines import is_failure, told, trouble_of
+from agentworld_node.cli.event_lines import is_failure, problem_key, styled_event
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.governance_keys import governance_signers
 from agentworld_node.cli.leftovers import DEV_AGENT_PREFIX, OtherModule, find_other_modules, find_unused_tables
 from agentworld_node.cli.local_worlds import (
-    default_base,
-    folder_behind,
+    default_base_dir,
     local_world,
     local_worlds,
-    port_here,
-    remember,
-    words_for,
+    loopback_port,
+    record_world,
+    world_arguments,
+    world_dir_for_gateway,
 )
-from agentworld_node.cli.log_throttle import Repeats
-from agentworld_node.cli.module_files import ModuleFile, needed_files, parameters_of, read_module
+from agentworld_node.cli.log_throttle import LineThrottle
+from agentworld_node.cli.module_files import ModuleFile, dependency_files, parse_parameters, read_module
 from agentworld_node.cli.options import DEFAULT_GATEWAY, OutputOption, Settings, Share
 from agentworld_node.cli.output import console, print_error
-from agentworld_node.cli.script_hints import example_of, start_of
-from agentworld_node.cli.sharing import invite
+from agentworld_node.cli.script_hints import find_example_action, initial_state_fingerprint
+from agentworld_node.cli.sharing import share_world
 from agentworld_node.cli.suggestions import format_command
-from agentworld_node.cli.supervision import clear_world, log_to, migration_notices
-from agentworld_node.cli.time_keys import follow_keys
-from agentworld_node.cli.world_choice import small_world
+from agentworld_node.cli.supervision import clear_world, log_to_file, migration_notices
+from agentworld_node.cli.time_keys import handle_time_keys
+from agentworld_node.cli.world_choice import minimal_manifests
 from agentworld_node.supervisor.file_watcher import Saves
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.manifests import Reading
@@ -135,7 +135,7 @@ async def dev(
 
     Keys: space pauses and resumes the world, s runs one step, and + and - change the speed.
     """
-    parameters = parameters_of(files, settings)
+    parameters = parse_parameters(files, settings)
     sources = [_WatchedFile(file, parameters.get(file)) for file in files]
     world_dir = dev_world_dir(files[0])
     address = gateway or running_gateway(world_dir)
@@ -149,8 +149,8 @@ async def dev(
             started = await stack.enter_async_context(_run_dev_world(world_dir, files, options, output))
             address, world_task = started[0], started[1]
         session = await stack.enter_async_context(_open_session(address, _world_name_for(files[0]), output))
-        if share and (shared_dir := folder_behind(address)):
-            links = await invite(shared_dir)
+        if share and (shared_dir := world_dir_for_gateway(address)):
+            links = await share_world(shared_dir)
             if output is Output.json:
                 print_json(links.document)
             else:
@@ -162,7 +162,7 @@ async def dev(
             session.print_repeat_counts(),
         ]
         if output is not Output.json:
-            jobs.append(follow_keys(address, stays=not world_task))
+            jobs.append(handle_time_keys(address, world_outlives=not world_task))
         await _run_until_stopped(jobs, world_task)
     if world_task is None:
         _print_message(
@@ -197,7 +197,9 @@ def dev_world_dir(file: Path) -> Path:
     """
     path = file.resolve()
     return (
-        default_base() / DEV_WORLDS_DIR / f"{_world_name_for(path)}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
+        default_base_dir()
+        / DEV_WORLDS_DIR
+        / f"{_world_name_for(path)}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
     )
 
 
@@ -210,8 +212,8 @@ def running_gateway(dev_dir: Path) -> str | None:
     for world in running:
         if world.folder == dev_dir:
             return world.gateway
-    default_port = port_here(DEFAULT_GATEWAY)
-    return next((world.gateway for world in running if port_here(world.gateway) == default_port), None)
+    default_port = loopback_port(DEFAULT_GATEWAY)
+    return next((world.gateway for world in running if loopback_port(world.gateway) == default_port), None)
 
 
 def _world_name_for(file: Path) -> str:
@@ -242,9 +244,9 @@ async def _run_dev_world(
     check_interpreter()
     name = _world_name_for(files[0])
     existing = local_world(world_dir)
-    reading = small_world(name, gateway={"replicas": 0}) if existing is None else Reading((), ())
+    reading = minimal_manifests(name, gateway={"replicas": 0}) if existing is None else Reading((), ())
     WorldFolder(world_dir).prepare()
-    log_to(world_dir / "supervisor.log")
+    log_to_file(world_dir / "supervisor.log")
     raise_open_file_limit()
     port = None if is_free(last_port(world_dir, name) or GATEWAY_PORT) else 0
     supervisor = Supervisor(world_dir, port=port)
@@ -253,7 +255,7 @@ async def _run_dev_world(
     message = f"starting the world {name}; it runs until Ctrl-C, and what happens in it is kept in {world_dir}"
     _print_message(output, {"world": name, "data": str(world_dir)}, message)
     supervisor_task = asyncio.create_task(
-        supervisor.run(reading.given, ready=lambda _applied: remember(world_dir, str(files[0].resolve().parent)))
+        supervisor.run(reading.given, ready=lambda _applied: record_world(world_dir, str(files[0].resolve().parent)))
     )
     try:
         while not supervisor.state.runs and not supervisor_task.done():
@@ -271,7 +273,7 @@ async def _run_dev_world(
         await supervisor_task
         resume_command = shlex.join(["agentworld", "dev", *map(str, files), *options])
         message = f"the world {name} has stopped; go on where it was: {resume_command}\nkeep it running: agentworld up --detach"
-        _print_message(output, {"world": name, "stopped": True}, f"{message} {words_for(world_dir)}")
+        _print_message(output, {"world": name, "stopped": True}, f"{message} {world_arguments(world_dir)}")
 
 
 @contextlib.asynccontextmanager
@@ -283,7 +285,7 @@ async def _open_session(gateway: str, name: str, output: Output) -> AsyncIterato
     async with GatewayClient(gateway) as client:
         genesis, directory = await client.genesis(), await client.directory()
         dev_world_hint = "leave --gateway out for a world of your own"
-        if folder_behind(gateway) is None:
+        if world_dir_for_gateway(gateway) is None:
             message = "the governance key of the world there is not on this machine"
             remedy = f"{dev_world_hint}, or propose the change: agentworld module publish"
             raise Unauthorized(message, field="--gateway", value=gateway, remedy=remedy)
@@ -311,7 +313,7 @@ class _WatchedFile:
             raise NotFound("there is no such file", field="FILE", value=file, remedy=remedy)
         self.file = file
         self.parameters = parameters
-        self.saves = Saves(file, needed_files)
+        self.saves = Saves(file, dependency_files)
         self.was_tried = False
         self.module_id = ""
         self.active_label = ""
@@ -329,7 +331,7 @@ class _DevSession:
         self._own_agent_ids = [agent.actor_id for agent in agents]
         self._output = output
         self._suggested_kinds: set[str] = set()
-        self._throttle: Repeats[Text] = Repeats()
+        self._throttle: LineThrottle[Text] = LineThrottle()
         self._checked_ids: set[str] | None = None
         self._reported_tables: set[tuple[str, str]] = set()
 
@@ -398,7 +400,7 @@ class _DevSession:
         """
         async for block in self._client.events(patience=math.inf):
             for event in filter(is_failure if quiet else None, block["events"]):
-                line = Text.assemble((f"{block['height']}  ", "bold"), told(event))
+                line = Text.assemble((f"{block['height']}  ", "bold"), styled_event(event))
                 if self._is_relevant(event) and (everything or self._passes_throttle(event, line)):
                     _print_message(self._output, event, line)
 
@@ -407,9 +409,9 @@ class _DevSession:
         if event["kind"] == AGENT_MOVED:
             return False
         action_label = event["kind"] == ACTION_TAKEN and f"did {event['payload']['kind']}"
-        throttle_key = trouble_of(event) or action_label or Event.from_json(event).name
+        throttle_key = problem_key(event) or action_label or Event.from_json(event).name
         return self._throttle.is_shown(
-            throttle_key, line, now=time.monotonic(), few=1 if is_failure(event) else EVENTS_PER_INTERVAL
+            throttle_key, line, now=time.monotonic(), limit=1 if is_failure(event) else EVENTS_PER_INTERVAL
         )
 
     async def print_repeat_counts(self) -> None:
@@ -472,7 +474,7 @@ class _DevSession:
 
     async def _report_kept_state(self, source: _WatchedFile, module: ModuleFile) -> None:
         """Tell the user that a changed ``start`` does not replace the state that the module already has."""
-        start = start_of(module.script)
+        start = initial_state_fingerprint(module.script)
         if self._output is Output.json or start == source.start:
             return
         stored = await read_record(self._client, ModuleStateRecord, source.module_id)
@@ -506,7 +508,7 @@ def _is_transient(error: AgentWorldError) -> bool:
 
 def _example_action(module: ModuleFile) -> tuple[str, str] | None:
     """Return the kind and JSON payload of an example action that the module handles, or None if it handles none."""
-    action = example_of(module.script)
+    action = find_example_action(module.script)
     if action is None:
         manifest = parse_manifest(module.manifest)
         subscriptions, schemas = (

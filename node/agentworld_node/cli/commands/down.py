@@ -9,7 +9,7 @@ import typer
 
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.local_worlds import named_folder, only_running, words_for
+from agentworld_node.cli.local_worlds import only_running_world_dir, world_arguments, world_dir_by_name
 from agentworld_node.cli.options import Data
 from agentworld_node.supervisor.client import stop_world
 from agentworld_node.supervisor.processes import last_line
@@ -24,8 +24,8 @@ async def down(
 
     Its data is kept, and `agentworld up` resumes it.
     """
-    world_dir = named_folder(world, data) if world else data or only_running()
-    message = f"stopped; start it again with: agentworld up {words_for(world_dir)}"
+    world_dir = world_dir_by_name(world, data) if world else data or only_running_world_dir()
+    message = f"stopped; start it again with: agentworld up {world_arguments(world_dir)}"
     if not await stop_world(world_dir):
         message = "stopped; its folder had been deleted, so nothing is left of that world"
     if bucket_problem := _incomplete_backup_warning(world_dir):

@@ -15,7 +15,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_node.cli.app import app, command
-from agentworld_node.cli.event_lines import told
+from agentworld_node.cli.event_lines import styled_event
 from agentworld_node.cli.formats import Output, print_json
 from agentworld_node.cli.options import DEFAULT_GATEWAY, GatewaysOption, OutputOption
 from agentworld_node.cli.output import console, errors
@@ -72,4 +72,4 @@ def _print_block(block: Mapping[str, Any], *, hidden_kinds: Sequence[str]) -> No
     console.print(Text.assemble((str(block["height"]), "bold"), (details, "dim")))
     for event in block["events"]:
         if event["kind"] not in hidden_kinds:
-            console.print(Text.assemble("  ", told(event)))
+            console.print(Text.assemble("  ", styled_event(event)))

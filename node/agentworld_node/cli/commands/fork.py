@@ -24,13 +24,13 @@ from agentworld_core.world.modules.genesis_modules import with_new_version
 from agentworld_core.world.modules.module_table import open_table
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.local_worlds import default_base, words_for
-from agentworld_node.cli.module_files import parameters_of, read_module
+from agentworld_node.cli.local_worlds import default_base_dir, world_arguments
+from agentworld_node.cli.module_files import parse_parameters, read_module
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, GenesisHash, Region, Settings, SourceOption
 from agentworld_node.cli.output import print_pairs
 from agentworld_node.cli.progress import progress_bar
 from agentworld_node.cli.verification import new_sandbox
-from agentworld_node.cli.world_choice import small_world
+from agentworld_node.cli.world_choice import minimal_manifests
 from agentworld_node.cli.world_sources import open_source
 from agentworld_node.supervisor.atomic_dir import new_folder
 from agentworld_node.supervisor.fork import fill, genesis_spec
@@ -83,9 +83,9 @@ async def fork(
     Start the fork with `agentworld up`, and use `agentworld compare` to see where the two worlds diverge.
     """
     check_id(name, field="--as")
-    parameters = parameters_of(module or [], settings)
+    parameters = parse_parameters(module or [], settings)
     modules = [read_module(file, parameters=parameters.get(file)) for file in module or ()]
-    world_dir = data or default_base() / name
+    world_dir = data or default_base_dir() / name
     with new_folder(world_dir) as staging_dir:
         async with _open_origin(source or gateway, bucket, filename or [], region, genesis_hash) as world_source:
             genesis = await check_trusted(world_source, genesis_hash)
@@ -100,7 +100,7 @@ async def fork(
         spec: dict[str, Any] = genesis_spec(initial_state, [manifest for manifest, _ in new_modules])
         if (beat_ms := chain.parameters.beat_ms) != NEW_WORLD.beat_ms:
             spec["beat"] = f"{beat_ms}ms" if beat_ms else "0s"
-        reading = small_world(name, genesis=spec)
+        reading = minimal_manifests(name, genesis=spec)
         fill(staging_dir, reading, initial_state, new_modules, sandbox=new_sandbox())
     return _fork_answer(name, world_dir, chain, [manifest for manifest, _ in new_modules])
 
@@ -127,7 +127,7 @@ def _fork_answer(name: str, world_dir: Path, chain: ChainState, new_manifests: l
                 pairs.append(("old rules", f"{old_names} (a file replaces the rules of its own name)"))
         pairs.append(("data", shlex.quote(str(world_dir))))
         print_pairs("Another future", pairs)
-        print_line(f"start it: agentworld up {words_for(world_dir)}{port}")
+        print_line(f"start it: agentworld up {world_arguments(world_dir)}{port}")
         print_line(
             f"change it while it runs: edit {shlex.quote(str(world_dir / EDITABLE))}, and `agentworld apply -f` it"
         )

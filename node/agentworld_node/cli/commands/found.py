@@ -22,9 +22,9 @@ from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import shared_genesis
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.card_files import given_card
+from agentworld_node.cli.card_files import load_card
 from agentworld_node.cli.commands.up import up
-from agentworld_node.cli.draft_files import prepared
+from agentworld_node.cli.draft_files import write_prepared_draft
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.founding import check_founder, create_wait_reporter, print_genesis, print_note
 from agentworld_node.cli.local_party import empty_world_manifest, open_party
@@ -56,7 +56,7 @@ def found(
     genesis. If none of the cards belongs to this machine, it only writes the genesis to a file, to be signed with
     `agentworld governance sign`.
     """
-    party_cards = [given_card(item) for item in cards]
+    party_cards = [load_card(item) for item in cards]
     build_draft = _create_genesis_builder(check_id(world, field="WORLD"), party_cards, threshold, filename or [])
     draft = build_draft(unix_ms())
     if not any(address_of(member) for card in party_cards for member in card.members):
@@ -68,7 +68,7 @@ def found(
         print_note(
             "No card is of this machine. If you are a party, give yours too; this genesis is for Kubernetes alone."
         )
-        return prepared(draft, None)
+        return write_prepared_draft(draft, None)
     with open_party(None, world_dir, [], new=True) as party:
         # After an interruption, reuse the stored genesis so that the invitation that was already sent stays valid.
         if stored := party.home.unsigned().get(draft.file_name):
@@ -87,7 +87,7 @@ def found(
             async with meeting(party.home, party.topology, invitation.peers) as exchange:
                 return await exchange.collect(draft, waits=create_wait_reporter())
 
-        party.begin(asyncio.run(collect()), invitation.peers)
+        party.adopt_genesis(asyncio.run(collect()), invitation.peers)
     return up(data=world_dir, port=port, detach=detach, output=output)
 
 

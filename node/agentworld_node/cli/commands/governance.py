@@ -28,11 +28,11 @@ from agentworld_core.membership.parties import check_shares, key_names, majority
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
-from agentworld_node.cli.card_files import given_card
-from agentworld_node.cli.draft_files import draft_answer, prepared, unsigned_dir, write_draft
+from agentworld_node.cli.card_files import load_card
+from agentworld_node.cli.draft_files import draft_answer, unsigned_dir, write_draft, write_prepared_draft
 from agentworld_node.cli.formats import Output
 from agentworld_node.cli.governance_keys import latest_directory
-from agentworld_node.cli.local_worlds import folder_behind, local_worlds
+from agentworld_node.cli.local_worlds import local_worlds, world_dir_for_gateway
 from agentworld_node.cli.options import DEFAULT_GATEWAY, CardArgument, Gateway, OutputOption, Threshold
 from agentworld_node.cli.signing_prompt import confirm, own_directory, with_own_names
 from agentworld_node.supervisor.world_dir import WorldFolder
@@ -64,7 +64,7 @@ async def revoke(
         requester_id="governance",
         signatures=(),
     )
-    return prepared(Draft(document=statement, current=latest, names=key_names(latest)), out)
+    return write_prepared_draft(Draft(document=statement, current=latest, names=key_names(latest)), out)
 
 
 @command(prepare_app)
@@ -113,7 +113,7 @@ async def admit(
 
     The epoch becomes active when enough parties have signed it and the new party has joined and caught up.
     """
-    new_card, latest = given_card(card), await latest_directory(gateway)
+    new_card, latest = load_card(card), await latest_directory(gateway)
     if not is_shared(latest):
         remedy = "found one with others: `agentworld found`"
         raise InvalidField(
@@ -168,7 +168,9 @@ def _prepare_directory(latest: Directory, changes: DirectoryChanges, out: Path |
         proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + WAITS_MS)
         check_shares(proposed)
     check_proposal(latest, proposed)
-    return prepared(Draft(document=proposed, current=latest, names=key_names(proposed) | key_names(latest)), out)
+    return write_prepared_draft(
+        Draft(document=proposed, current=latest, names=key_names(proposed) | key_names(latest)), out
+    )
 
 
 @command(governance_app)
@@ -239,7 +241,7 @@ async def submit(file: Files, *, gateway: Gateway = DEFAULT_GATEWAY) -> Answer:
             else:
                 await client.publish_revocation(draft.document)
         return draft_answer(draft, file[0], "submitted")
-    world_dir = folder_behind(gateway)
+    world_dir = world_dir_for_gateway(gateway)
     stored_file = file[0] if world_dir is None else unsigned_dir(world_dir) / draft.file_name
     if stored_file.exists() and stored_file not in file:
         draft = _read_merged([*file, stored_file])

@@ -12,7 +12,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_id
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.world_choice import DEFAULT_NAME, FILE, TEMPLATE
+from agentworld_node.cli.world_choice import DEFAULT_NAME, MANIFEST_FILE, TEMPLATE
 
 
 @command(app)
@@ -21,12 +21,14 @@ def init(world: Annotated[str, typer.Argument(help="The name of the World.")] = 
 
     Edit the file as needed, and start the world with `agentworld up`.
     """
-    path = Path(FILE).absolute()
+    path = Path(MANIFEST_FILE).absolute()
     text = TEMPLATE.format(name=check_id(world, field="WORLD"))
     try:
         write_atomically(path, text.encode(), replace=False)
     except FileExistsError as error:
-        raise InvalidField("is there already", field=FILE, value=path, remedy="edit it, or move it away") from error
+        raise InvalidField(
+            "is there already", field=MANIFEST_FILE, value=path, remedy="edit it, or move it away"
+        ) from error
     except OSError as error:
-        raise InvalidField(f"cannot be written: {error.strerror}", field=FILE, value=path) from error
+        raise InvalidField(f"cannot be written: {error.strerror}", field=MANIFEST_FILE, value=path) from error
     return Answer({"file": str(path)}, lambda: print_line(f"wrote {path}\nrun it: agentworld up"))

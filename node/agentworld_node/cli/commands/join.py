@@ -84,7 +84,7 @@ def join(
                 return await exchange.agree(parsed_invitation, draft, waits=create_wait_reporter()), is_founder
 
         genesis, is_founder = asyncio.run(agree())
-        party.begin(genesis, parsed_invitation.peers)
+        party.adopt_genesis(genesis, parsed_invitation.peers)
         if not is_founder:
             file = write_card(party.card())
             print_note(

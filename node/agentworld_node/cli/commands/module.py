@@ -44,8 +44,8 @@ from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.formats import print_line
 from agentworld_node.cli.json_values import parse, render
 from agentworld_node.cli.module_files import build as build_module
-from agentworld_node.cli.module_files import is_script, parameters_of, read_code, read_module
-from agentworld_node.cli.module_fixture import ModuleWorld
+from agentworld_node.cli.module_files import is_script, parse_parameters, read_code, read_module
+from agentworld_node.cli.module_fixture import StateFixture
 from agentworld_node.cli.options import DEFAULT_GATEWAY, AgentOption, Gateway, GovernanceKey, Settings
 from agentworld_node.cli.output import console, print_pairs, print_rows
 from agentworld_node.cli.proposals import open_governor, proposed_answer
@@ -84,7 +84,7 @@ def build(
     is_compiled = script.suffix.lower() == ".wasm"
     if is_compiled and (into or script.parent).resolve() == script.parent.resolve():
         raise InvalidField("must be another folder than that of the module", field="--into", remedy="such as dist")
-    parameters = parameters_of([script], settings).get(script)
+    parameters = parse_parameters([script], settings).get(script)
     built = read_module(script) if is_compiled else build_module(script, parameters)
     manifest = built.manifest
     file = (into or script.parent) / f"{script.stem}.wasm"
@@ -148,12 +148,12 @@ def run_module(
     file maps state keys to values, for example {"agent/ada": {"position": [0, 0]}, "row/town/players/ada": {"gold":
     5}}.
     """
-    call_input, fixture = _read_input(input_file, state, entry), ModuleWorld(world)
+    call_input, fixture = _read_input(input_file, state, entry), StateFixture(world)
     result = _create_caller(read_code(file), fuel, fixture.reader())(entry, call_input)
     output = _decode_output(result.output)
     if state is not None:
         _save_state(state, result.output)
-    fixture.keep(call_input, output)
+    fixture.save_rows(call_input, output)
     output_json = render(output)
 
     def print_text() -> None:

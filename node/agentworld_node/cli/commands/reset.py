@@ -12,11 +12,11 @@ import typer
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import FAILED, Answer, app, command
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.local_worlds import LocalWorld, local_world, project_of, words_for
+from agentworld_node.cli.local_worlds import LocalWorld, local_world, project_of, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Data
 from agentworld_node.cli.output import errors
 from agentworld_node.cli.supervision import clear_world
-from agentworld_node.cli.world_choice import choose
+from agentworld_node.cli.world_choice import choose_world
 from agentworld_node.supervisor.client import stop_world
 from agentworld_node.supervisor.lockfile import is_running
 from agentworld_node.supervisor.world_dir import WorldFolder
@@ -43,7 +43,7 @@ def reset(
         asyncio.run(stop_world(target.folder))
     foreign_files = clear_world(target.folder)
     port = "" if target.gateway in ("", DEFAULT_GATEWAY) else f" --port {urlsplit(target.gateway).port}"
-    message = f"deleted; start over with: agentworld up {words_for(target.folder)}{port}"
+    message = f"deleted; start over with: agentworld up {world_arguments(target.folder)}{port}"
     if foreign_files:
         message = f"left alone, because it is not of a world: {', '.join(foreign_files)}\n{message}"
     return Answer({"status": "reset", "data": str(target.folder), "left": foreign_files}, lambda: print_line(message))
@@ -54,12 +54,12 @@ def _world_to_reset(name: str | None, data: Path | None) -> LocalWorld:
 
     Raises InvalidField if the manifests in the current directory name a world that was not last run from there.
     """
-    choice = choose(name, [], data)
+    choice = choose_world(name, [], data)
     world = local_world(choice.folder)
     if world is None:
         raise NotFound("there is no world", field="--data", value=choice.folder, remedy="see `agentworld list`")
     if data is None and choice.project not in ("", project_of(world.folder)):
-        remedy = f"if you mean it: agentworld reset {words_for(world.folder)}"
+        remedy = f"if you mean it: agentworld reset {world_arguments(world.folder)}"
         raise InvalidField("has not been run from this folder", field="WORLD", value=world.name, remedy=remedy)
     return world
 

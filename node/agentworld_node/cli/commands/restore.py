@@ -9,9 +9,9 @@ import typer
 import yaml
 
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.bucket_restore import lost_world
+from agentworld_node.cli.bucket_restore import open_restore_job
 from agentworld_node.cli.formats import print_line
-from agentworld_node.cli.local_worlds import default_base, words_for
+from agentworld_node.cli.local_worlds import default_base_dir, world_arguments
 from agentworld_node.cli.options import (
     Bucket,
     Data,
@@ -50,13 +50,13 @@ async def restore(
 
     If the command is interrupted, run it again to resume.
     """
-    async with lost_world(
+    async with open_restore_job(
         bucket, filename, identity, height=height, region=region, genesis_hash=genesis_hash
     ) as restore_job:
         if manifests:
             resources = await restore_job.manifests(keys=keys, new_keys=new_keys)
             return Answer(resources, lambda: print_line(yaml.safe_dump_all(resources, sort_keys=False)))
-        world_dir = data or default_base() / restore_job.plan.world.name
+        world_dir = data or default_base_dir() / restore_job.plan.world.name
         report = await restore_job.into(world_dir, keys=keys, new_keys=new_keys)
     notes = []
     if restore_job.plan.copy.is_past and (store_spec := restore_job.plan.world.spec.storage.object_store) is not None:
@@ -75,6 +75,6 @@ async def restore(
                 *(("note", note) for note in notes),
             ],
         )
-        print_line(f"go on with it: agentworld up {words_for(world_dir)}")
+        print_line(f"go on with it: agentworld up {world_arguments(world_dir)}")
 
     return Answer({**report.as_dict(), "data": str(world_dir), "notes": notes}, print_text)

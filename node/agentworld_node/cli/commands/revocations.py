@@ -6,9 +6,9 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_node.cli.app import Answer, command, command_group
 from agentworld_node.cli.local_worlds import node_url
-from agentworld_node.cli.node_status import agreement
+from agentworld_node.cli.node_status import describe_revocation_sync
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, Node
-from agentworld_node.cli.output import moment, print_pairs, print_rows
+from agentworld_node.cli.output import format_time, print_pairs, print_rows
 
 revocations_app = command_group("revocations", "See whether all validators know which keys are revoked.")
 
@@ -29,14 +29,15 @@ async def revocations_status(node: Node = None, gateway: Gateway = DEFAULT_GATEW
     def print_text() -> None:
         pairs: list[tuple[str, object]] = [
             ("revoked keys", ", ".join(status.revoked) or "none"),
-            ("validators", agreement(reconciliation)),
-            ("last comparison", moment(reconciliation.compared_ms)),
-            ("next comparison", moment(reconciliation.next_ms)),
+            ("validators", describe_revocation_sync(reconciliation)),
+            ("last comparison", format_time(reconciliation.compared_ms)),
+            ("next comparison", format_time(reconciliation.next_ms)),
         ]
         print_pairs(f"Revocations as {status.node_id} knows them", pairs)
         if members:
             rows = [
-                [item.node_id, item.state.replace("_", " "), moment(item.since_ms)] for item in reconciliation.members
+                [item.node_id, item.state.replace("_", " "), format_time(item.since_ms)]
+                for item in reconciliation.members
             ]
             print_rows(["Validator", "Revocations", "Since"], rows)
 

@@ -11,9 +11,9 @@ import typer
 
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_node.cli.app import Answer, app, command
-from agentworld_node.cli.local_worlds import named_folder, only_running
+from agentworld_node.cli.local_worlds import only_running_world_dir, world_dir_by_name
 from agentworld_node.cli.options import Data
-from agentworld_node.cli.sharing import AT_VARIABLE, invite
+from agentworld_node.cli.sharing import AT_VARIABLE, share_world
 from agentworld_node.supervisor.client import ControlClient
 from agentworld_node.supervisor.lockfile import running_supervisor
 from agentworld_node.supervisor.share_links import Wish
@@ -39,12 +39,12 @@ async def share(
     Requests without a link are refused. Sharing ends when the world stops, and the links stay the same when you share
     it again.
     """
-    world_dir = named_folder(world, data) if world else data or only_running(then="share")
+    world_dir = world_dir_by_name(world, data) if world else data or only_running_world_dir(command="share")
     if certificate:
         if public or renew or off:
             raise InvalidField("cannot be combined with --public, --renew or --off", field="--certificate")
         return await _certificate_answer(world_dir)
-    return await invite(world_dir, Wish(at=at, public=public, renew=renew, off=off))
+    return await share_world(world_dir, Wish(at=at, public=public, renew=renew, off=off))
 
 
 async def _certificate_answer(world_dir: Path) -> Answer:

@@ -6,7 +6,7 @@ from agentworld_client.errors import GatewayUnreachable
 from agentworld_client.gateway import GatewayClient
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.formats import Output
-from agentworld_node.cli.local_worlds import world_behind
+from agentworld_node.cli.local_worlds import world_state_for_gateway
 from agentworld_node.cli.node_status import status_answer
 from agentworld_node.cli.options import DEFAULT_GATEWAY, Gateway, OutputOption
 from agentworld_node.cli.world_view import print_world
@@ -18,7 +18,7 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
 
     If the world runs on this machine, the state of all its nodes is shown too.
     """
-    world = await world_behind(gateway)
+    world = await world_state_for_gateway(gateway)
     # Loading a large data directory can take hours, so we show its progress without retrying the request.
     is_loading = world is not None and any(node.is_loading and node.url == gateway for node in world.nodes)
     async with GatewayClient(gateway, patience=0) if is_loading else GatewayClient(gateway) as client:
@@ -26,8 +26,8 @@ async def status(gateway: Gateway = DEFAULT_GATEWAY, output: OutputOption = Outp
             node_status = await client.status()
         except GatewayUnreachable:
             # While no node responds, only the supervisor can tell why the world does not start.
-            world = await world_behind(gateway)
+            world = await world_state_for_gateway(gateway)
             if world is not None and output is not Output.json:
                 print_world(world)
             raise
-    return status_answer(node_status, await world_behind(gateway))
+    return status_answer(node_status, await world_state_for_gateway(gateway))

@@ -31,13 +31,13 @@ from agentworld_core.errors import InvalidField
 from agentworld_node.cli.app import Answer, app, command
 from agentworld_node.cli.apply_results import applied_answer, print_applied
 from agentworld_node.cli.formats import Output, print_line
-from agentworld_node.cli.local_worlds import DATA_VARIABLE, default_base, local_world, remember, words_for
+from agentworld_node.cli.local_worlds import DATA_VARIABLE, default_base_dir, local_world, record_world, world_arguments
 from agentworld_node.cli.options import DEFAULT_GATEWAY, MANIFEST_FILES, Data, Detach, OutputOption, Port, Share
 from agentworld_node.cli.output import console, errors, print_pairs
-from agentworld_node.cli.sharing import invite, usual_wish
-from agentworld_node.cli.supervision import log_to, migration_notices
-from agentworld_node.cli.world_choice import Choice, check_project, choose, store_secrets
-from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, print_links, watching
+from agentworld_node.cli.sharing import default_share_request, share_world
+from agentworld_node.cli.supervision import log_to_file, migration_notices
+from agentworld_node.cli.world_choice import WorldChoice, check_project, choose_world, store_secrets
+from agentworld_node.cli.world_view import JsonView, LiveView, PlainView, observe_command, print_links
 from agentworld_node.config_files import read_settings
 from agentworld_node.supervisor.client import ControlClient, until_running
 from agentworld_node.supervisor.desired import Applied, check_installed
@@ -72,14 +72,14 @@ def up(
     Other machines have access only with --share, which also works for a world that is already running.
     """
     check_interpreter()
-    choice = choose(world, filename or [], data)
+    choice = choose_world(world, filename or [], data)
     if data is None:
         check_project(choice, ask=output is not Output.json and not dry_run)
     if dry_run:
         _refuse_running(choice.folder)
         return _preview(choice, port)
     if share and not filename and port is None and is_running(choice.folder):
-        return asyncio.run(invite(choice.folder))
+        return asyncio.run(share_world(choice.folder))
     print_applied((), migration_notices(choice.folder))
     if not detach:
         asyncio.run(_supervise(choice, port, output, share=share))
@@ -97,7 +97,7 @@ def up(
     return Answer({**dataclasses.asdict(state), "notices": notices}, print_text)
 
 
-async def _wait_until_started(choice: Choice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
+async def _wait_until_started(choice: WorldChoice, process: subprocess.Popen[bytes]) -> tuple[WorldState, list[str]]:
     """Wait until a detached world is running, and return its state and the notices about its manifests."""
     state = await until_running(
         choice.folder, process, choice.folder / OUT, on_progress=lambda line: errors.print(line, markup=False)
@@ -107,7 +107,7 @@ async def _wait_until_started(choice: Choice, process: subprocess.Popen[bytes]) 
     return state, [*choice.reading.notices, *applied.notices]
 
 
-def _preview(choice: Choice, port: int | None) -> Answer:
+def _preview(choice: WorldChoice, port: int | None) -> Answer:
     """Return the result of ``--dry-run``: the changes that starting the world would make."""
     if choice.folder.exists():
         WorldFolder(choice.folder).prepare()
@@ -116,7 +116,7 @@ def _preview(choice: Choice, port: int | None) -> Answer:
     plan = "would go on with the world" if local_world(choice.folder) else "would make a new world"
     closing_line = f"{plan} in {choice.folder} (dry run)"
     notices = [*reading.notices, *applied.notices, *migration_notices(choice.folder)]
-    return applied_answer(applied.outcomes, notices, dry_run=True, then=closing_line)
+    return applied_answer(applied.outcomes, notices, dry_run=True, closing_line=closing_line)
 
 
 class _BestEffortOutput(io.FileIO):
@@ -144,19 +144,19 @@ def _create_view(output: Output) -> JsonView | LiveView | PlainView:
     return PlainView(print_line)
 
 
-async def _supervise(choice: Choice, port: int | None, output: Output, *, share: bool = False) -> None:
+async def _supervise(choice: WorldChoice, port: int | None, output: Output, *, share: bool = False) -> None:
     """Run the supervisor in this process and display the world's state, until the world is stopped."""
     world_dir, reading = choice.folder, choice.reading
     world_files = WorldFolder(world_dir)
     world_files.prepare()
     is_new = not world_files.genesis_file.exists()
-    log_to(world_dir / "supervisor.log")
+    log_to_file(world_dir / "supervisor.log")
     sys.stdout, sys.stderr = _best_effort_stream(sys.stdout), _best_effort_stream(sys.stderr)
     view = _create_view(output)
     supervisor = Supervisor(world_dir, port=port, on_state=view.show)
 
     def ready(applied: Applied) -> None:
-        remember(world_dir, choice.project)
+        record_world(world_dir, choice.project)
         secret_notices = store_secrets(choice)
         if output is Output.json:
             return
@@ -174,10 +174,10 @@ async def _supervise(choice: Choice, port: int | None, output: Output, *, share:
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, supervisor.stop)
     with view if isinstance(view, LiveView) else contextlib.nullcontext():
-        share_request = usual_wish() if share else None
+        share_request = default_share_request() if share else None
         await supervisor.run(reading.given, config_maps=reading.config_maps, ready=ready, share=share_request)
     if output is not Output.json:
-        print_line(f"everything has stopped; go on where it was with: agentworld up {words_for(world_dir)}")
+        print_line(f"everything has stopped; go on where it was with: agentworld up {world_arguments(world_dir)}")
 
 
 def _refuse_running(world_dir: Path) -> None:
@@ -228,7 +228,7 @@ def _print_getting_started(state: WorldState, *, is_new: bool, detached: bool) -
             ("genesis", state.genesis_hash),
             ("data", data),
             ("logs", f"{data}/nodes/*/log {data}/supervisor.log"),
-            ("observe it", watching(state)),
+            ("observe it", observe_command(state)),
         ],
     )
     print_line(f"\nTry next{'' if detached else ', in another terminal'}:\n")
@@ -249,7 +249,7 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
         variables["PATH"] = f"{shlex.quote(str(Path(sys.executable).parent))}:$PATH"
     if state.gateway != DEFAULT_GATEWAY:
         variables["AGENTWORLD_GATEWAY"] = state.gateway
-    if Path(state.data).parent != default_base().absolute():
+    if Path(state.data).parent != default_base_dir().absolute():
         variables[DATA_VARIABLE] = shlex.quote(state.data)
     lines = [f"export {' '.join(f'{name}={value}' for name, value in variables.items())}"] if variables else []
     if new:
@@ -260,5 +260,5 @@ def next_steps(state: WorldState, *, new: bool, elsewhere: bool) -> list[str]:
             """ agent.register '{"position": [0, 0]}' agent.move '{"to": [3, 4]}'"""
         )
     lines += ["agentworld status", f"agentworld verify --replay --genesis-hash {state.genesis_hash}"]
-    name = "" if DATA_VARIABLE in variables else f" {words_for(Path(state.data))}"
+    name = "" if DATA_VARIABLE in variables else f" {world_arguments(Path(state.data))}"
     return [*lines, f"agentworld down{name}"]

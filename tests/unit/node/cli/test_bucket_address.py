@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from agentworld_core.errors import InvalidField
-from agentworld_node.cli.bucket_restore import _credentials, _place
+from agentworld_node.cli.bucket_restore import _find_credentials, _parse_bucket_url
 
 SECRET = {"kind": "Secret", "metadata": {"name": "s3"}, "stringData": {"accessKeyId": "a", "secretAccessKey": "b"}}
 
@@ -19,21 +19,21 @@ def _no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("folder", ["my backups/größe", "my%20backups/gr%C3%B6%C3%9Fe"])
 def test_an_address_counts_as_typed_and_as_browsers_copy_it(folder: str) -> None:
-    store, world_id = _place(f"http://127.0.0.1:9000/worlds/{folder}/aurora", "")
+    store, world_id = _parse_bucket_url(f"http://127.0.0.1:9000/worlds/{folder}/aurora", "")
     assert (store.bucket, store.prefix, world_id) == ("worlds", "my backups/größe", "aurora")
 
 
 def test_the_usual_variables_name_key_and_place(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(InvalidField, match="or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
-        _credentials([])
+        _find_credentials([])
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "key")
-    assert _credentials([]) == ("", {"accessKeyId": b"id", "secretAccessKey": b"key"})
-    assert _credentials([("s3.yaml", SECRET)]) == ("s3", {"accessKeyId": b"a", "secretAccessKey": b"b"})
+    assert _find_credentials([]) == ("", {"accessKeyId": b"id", "secretAccessKey": b"key"})
+    assert _find_credentials([("s3.yaml", SECRET)]) == ("s3", {"accessKeyId": b"a", "secretAccessKey": b"b"})
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9000")
-    store, _ = _place("s3://worlds/aurora", "")
+    store, _ = _parse_bucket_url("s3://worlds/aurora", "")
     assert (store.url, store.region) == ("http://127.0.0.1:9000", "eu-west-1")
     monkeypatch.setenv("AWS_SESSION_TOKEN", "expires")
     with pytest.raises(InvalidField, match="has no key"):
-        _credentials([])
+        _find_credentials([])

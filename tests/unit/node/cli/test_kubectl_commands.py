@@ -153,8 +153,8 @@ def test_an_operator_that_renews_its_lease_works_whatever_the_clock_here_says(
     cluster.operator = {"holderIdentity": "o", "renewTime": "2026-01-01T00:00:00.000000Z"}
     renewed = {**cluster.operator, "renewTime": "2026-01-01T00:00:04.000000Z"}
     found = iter([cluster.operator, cluster.operator, renewed])
-    monkeypatch.setattr(operator_liveness, "_lease", lambda _: next(found))
-    monkeypatch.setattr(operator_liveness, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(operator_liveness, "_read_lease", lambda _: next(found))
+    monkeypatch.setattr(operator_liveness, "POLL_SECONDS", 0)
     assert "one at a time" in cluster.invoke("roll").stdout
 
 
@@ -185,7 +185,7 @@ def test_the_writer_is_shown_and_moved(cluster: Cluster) -> None:
 
 
 def test_a_transfer_that_waits_says_for_what(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kubectl_commands, "TRANSFER_SECONDS", 0)
+    monkeypatch.setattr(kubectl_commands, "TRANSFER_TIMEOUT_SECONDS", 0)
     row = {"type": "Progressing", "status": "True", "reason": "WriterTransfer", "message": "nobody has the Lease"}
     waiting = world(conditions=[row])
     waiting["metadata"]["annotations"] = {TRANSFER_TO: "aurora-2"}
@@ -237,7 +237,7 @@ def test_a_world_is_made_again_where_there_is_none_of_its_name(
             given.append((keys, new_keys))
             return [secret, {"kind": "World", "metadata": {"name": "aurora"}}]
 
-    monkeypatch.setattr(kubectl_commands, "lost_world", lambda *_, **__: nullcontext(Lost()))
+    monkeypatch.setattr(kubectl_commands, "open_restore_job", lambda *_, **__: nullcontext(Lost()))
     made = cluster.invoke("restore", "s3://worlds/aurora", "-n", "agents", "--keys", "mine", "--new-keys")
     assert (made.exit_code, "aurora goes on from its bucket" in made.stdout) == (0, True), made.stderr
     assert "apply --server-side --filename=- --namespace=agents" in cluster.calls

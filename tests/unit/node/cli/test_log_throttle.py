@@ -7,34 +7,34 @@ from typing import Any
 import pytest
 
 from agentworld.tracebacks import format_failure
-from agentworld_node.cli.event_lines import told, trouble_of
-from agentworld_node.cli.log_throttle import MAX_KINDS, PAUSE_SECONDS, Repeats
+from agentworld_node.cli.event_lines import problem_key, styled_event
+from agentworld_node.cli.log_throttle import INTERVAL_SECONDS, MAX_KINDS, LineThrottle
 
 
 def test_what_comes_again_is_counted_and_told_after_a_pause() -> None:
-    repeats: Repeats[str] = Repeats()
+    repeats: LineThrottle[str] = LineThrottle()
     lines = [f"supper of day {day} failed: KeyError: 'age'" for day in range(1, 560)]
-    assert [line for line in lines if repeats.is_shown(line, line, now=0.0, few=1)] == lines[:1]
-    assert repeats.due(PAUSE_SECONDS - 1) == []
-    assert repeats.due(PAUSE_SECONDS) == [(lines[-1], 559)]
-    assert repeats.due(2 * PAUSE_SECONDS) == [], "it has not happened again"
-    assert repeats.is_shown(lines[0], lines[0], now=2 * PAUSE_SECONDS, few=1), "it is news again"
-    assert not repeats.is_shown(lines[1], lines[1], now=2 * PAUSE_SECONDS, few=1)
+    assert [line for line in lines if repeats.is_shown(line, line, now=0.0, limit=1)] == lines[:1]
+    assert repeats.due(INTERVAL_SECONDS - 1) == []
+    assert repeats.due(INTERVAL_SECONDS) == [(lines[-1], 559)]
+    assert repeats.due(2 * INTERVAL_SECONDS) == [], "it has not happened again"
+    assert repeats.is_shown(lines[0], lines[0], now=2 * INTERVAL_SECONDS, limit=1), "it is news again"
+    assert not repeats.is_shown(lines[1], lines[1], now=2 * INTERVAL_SECONDS, limit=1)
     assert repeats.end() == [(lines[1], 561)]
-    assert repeats.is_shown(lines[0], lines[0], now=2 * PAUSE_SECONDS, few=1), "the next rules begin from one"
+    assert repeats.is_shown(lines[0], lines[0], now=2 * INTERVAL_SECONDS, limit=1), "the next rules begin from one"
 
 
 def test_a_few_of_a_kind_are_shown_where_that_is_asked_for() -> None:
-    repeats: Repeats[int] = Repeats()
-    assert [repeats.is_shown("lake.caught", fish, now=0.0, few=3) for fish in range(5)] == [True] * 3 + [False] * 2
-    assert repeats.is_shown("lake.grown", 0, now=0.0, few=3)
+    repeats: LineThrottle[int] = LineThrottle()
+    assert [repeats.is_shown("lake.caught", fish, now=0.0, limit=3) for fish in range(5)] == [True] * 3 + [False] * 2
+    assert repeats.is_shown("lake.grown", 0, now=0.0, limit=3)
 
 
 def test_a_world_with_ever_other_events_takes_no_more_and_more_memory() -> None:
-    repeats: Repeats[str] = Repeats()
+    repeats: LineThrottle[str] = LineThrottle()
     for number in range(3 * MAX_KINDS):
         kind = "".join(chr(ord("a") + int(digit)) for digit in str(number))
-        repeats.is_shown(kind, kind, now=0.0, few=0)
+        repeats.is_shown(kind, kind, now=0.0, limit=0)
     assert len(repeats.end()) <= MAX_KINDS
 
 
@@ -55,11 +55,11 @@ def test_a_world_with_ever_other_events_takes_no_more_and_more_memory() -> None:
 def test_trouble_is_the_same_for_all_who_meet_with_it(
     kind: str, payload: dict[str, Any], trouble: str | None, style: str
 ) -> None:
-    found = trouble_of({"kind": kind, "payload": payload})
-    assert found == trouble_of({"kind": kind, "payload": {**payload, "actor_id": "bob"}})
+    found = problem_key({"kind": kind, "payload": payload})
+    assert found == problem_key({"kind": kind, "payload": {**payload, "actor_id": "bob"}})
     assert (found is None) == (trouble is None)
     assert (trouble or "") in (found or "")
-    assert told({"kind": kind, "payload": payload}).style == style
+    assert styled_event({"kind": kind, "payload": payload}).style == style
 
 
 def test_a_failure_is_the_same_trouble_whichever_row_was_read() -> None:
@@ -67,7 +67,7 @@ def test_a_failure_is_the_same_trouble_whichever_row_was_read() -> None:
         detail = format_failure(
             [("town.py", line, "pay")], "KeyError: 'age'", f"last row read: rows('people')[{key!r}]"
         )
-        return trouble_of(
+        return problem_key(
             {"kind": "module.call_failed", "payload": {"module_id": "a", "detail": detail, "code": "trap"}}
         )
 

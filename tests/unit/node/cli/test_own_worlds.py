@@ -21,10 +21,16 @@ from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.commands import status as status_command
 from agentworld_node.cli.commands.down import _incomplete_backup_warning
 from agentworld_node.cli.commands.up import next_steps
-from agentworld_node.cli.local_worlds import DATA_VARIABLE, LocalWorld, only_running, remember, words_for
+from agentworld_node.cli.local_worlds import (
+    DATA_VARIABLE,
+    LocalWorld,
+    only_running_world_dir,
+    record_world,
+    world_arguments,
+)
 from agentworld_node.cli.options import DEFAULT_GATEWAY
-from agentworld_node.cli.world_choice import Choice, choose, other_project, small_world
-from agentworld_node.cli.world_view import watching
+from agentworld_node.cli.world_choice import WorldChoice, choose_world, conflicting_project, minimal_manifests
+from agentworld_node.cli.world_view import observe_command
 from agentworld_node.supervisor.client import _ended
 from agentworld_node.supervisor.status import WorldState
 from agentworld_node.supervisor.world_dir import WorldFolder
@@ -48,7 +54,7 @@ def make(folder: Path, name: str = "aurora") -> WorldFolder:
     """Puts a world that has run into a folder."""
     home = WorldFolder(folder)
     home.prepare()
-    home.save_manifests(item.manifest for item in small_world(name).given)
+    home.save_manifests(item.manifest for item in minimal_manifests(name).given)
     home.make_key(f"{name}-governance", 1, asked=1)
     home.make_key(f"{name}-0-signing", 1, asked=1)
     home.genesis_file.write_bytes(b"genesis")
@@ -56,13 +62,13 @@ def make(folder: Path, name: str = "aurora") -> WorldFolder:
     return home
 
 
-def names(choice: Choice) -> list[str]:
+def names(choice: WorldChoice) -> list[str]:
     return [item.resource.name for item in choice.reading.given]
 
 
 class TestChoosing:
     def test_where_nothing_is_a_small_world_begins(self, base: Path) -> None:
-        choice = choose(None, [], None)
+        choice = choose_world(None, [], None)
         assert (choice.folder, names(choice)) == (base / "aurora", ["aurora", "aurora-0-signing"])
 
     @pytest.mark.parametrize("text", ["", '{"format": 2, "manifests": []}', None], ids=["empty", "newer", "missing"])
@@ -70,22 +76,26 @@ class TestChoosing:
         home = make(base / "aurora")
         path = home.folder / "world.json"
         path.unlink() if text is None else path.write_text(text)
-        for choice in (choose(None, [], None), choose("aurora", [], None), choose(None, [], home.folder)):
-            assert choice == Choice(base / "aurora"), "a small world in its place would take validators out"
+        for choice in (
+            choose_world(None, [], None),
+            choose_world("aurora", [], None),
+            choose_world(None, [], home.folder),
+        ):
+            assert choice == WorldChoice(base / "aurora"), "a small world in its place would take validators out"
         assert "aurora" in invoke("list").stdout
 
     def test_the_only_world_goes_on_and_several_are_listed(self, base: Path) -> None:
         make(base / "borealis", "borealis")
-        assert choose(None, [], None) == Choice(base / "borealis")
+        assert choose_world(None, [], None) == WorldChoice(base / "borealis")
         make(base / "aurora")
         with pytest.raises(AgentWorldError, match="`agentworld up aurora` or `agentworld up borealis`"):
-            choose(None, [], None)
-        assert choose("aurora", [], None) == Choice(base / "aurora")
+            choose_world(None, [], None)
+        assert choose_world("aurora", [], None) == WorldChoice(base / "aurora")
         with pytest.raises(AgentWorldError, match="there are: aurora, borealis"):
-            choose("mars", [], None)
+            choose_world("mars", [], None)
         Path("my world.yaml").touch()
         with pytest.raises(AgentWorldError, match=r"agentworld up -f 'my world\.yaml'"):
-            choose("my world.yaml", [], None)
+            choose_world("my world.yaml", [], None)
 
     def test_apply_takes_the_manifest_of_the_current_folder(self, base: Path) -> None:
         Path("world.yaml").write_text("scene: a file of another program")
@@ -101,43 +111,47 @@ class TestChoosing:
 
     def test_how_a_world_is_watched_is_said_once_it_has_nodes(self, base: Path) -> None:
         state = WorldState(world="aurora", world_id="aurora", genesis_hash="ab", gateway="", data=str(base / "aurora"))
-        assert watching(state) == ""
+        assert observe_command(state) == ""
         peers = make(base / "aurora").peers_file
         peers.write_text('[{"node_id": "aurora-0", "peer_id": "12D", "addresses": ["127.0.0.1:7"], "roles": []}]')
-        assert watching(state).endswith("--world aurora --genesis-hash ab --peer 127.0.0.1:7")
+        assert observe_command(state).endswith("--world aurora --genesis-hash ab --peer 127.0.0.1:7")
 
     def test_the_manifest_of_the_current_folder_counts_more_than_a_world_that_is_there(self, base: Path) -> None:
         make(base / "borealis", "borealis")
         Path("world.yaml").write_text("scene: a file of another program")
-        assert choose(None, [], None).folder == base / "borealis"
+        assert choose_world(None, [], None).folder == base / "borealis"
         Path("world.yaml").unlink()
         assert invoke("init", "mars").exit_code == 0
-        choice = choose(None, [], None)
+        choice = choose_world(None, [], None)
         assert (choice.folder, names(choice)) == (base / "mars", ["mars", "mars-0-signing"])
-        assert choose(None, [], base / "borealis").files == (), "a folder that is named is left as it is"
+        assert choose_world(None, [], base / "borealis").files == (), "a folder that is named is left as it is"
 
     def test_a_name_counts_more_than_the_environment(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         make(base / "aurora")
         monkeypatch.setenv(DATA_VARIABLE, "/elsewhere")
-        assert choose("aurora", [], Path("/elsewhere")).folder == base / "aurora"
+        assert choose_world("aurora", [], Path("/elsewhere")).folder == base / "aurora"
         with pytest.raises(AgentWorldError, match="is said twice"):
-            choose("aurora", [], Path("/somewhere"))
+            choose_world("aurora", [], Path("/somewhere"))
 
     def test_a_world_of_another_project_is_noticed(self, base: Path, tmp_path: Path) -> None:
         invoke("init")
-        first = choose(None, [], None)
+        first = choose_world(None, [], None)
         make(first.folder)
-        remember(first.folder, first.project)
-        assert other_project(choose(None, [], None)) == ""
+        record_world(first.folder, first.project)
+        assert conflicting_project(choose_world(None, [], None)) == ""
         second = tmp_path / "second"
         second.mkdir()
         (second / "world.yaml").write_text(Path("world.yaml").read_text())
-        assert other_project(choose(None, [second / "world.yaml"], None)) == str(Path.cwd())
-        remember(first.folder, "")
-        assert other_project(choose(None, [second], None)) == str(Path.cwd()), "going on by name changes no project"
+        assert conflicting_project(choose_world(None, [second / "world.yaml"], None)) == str(Path.cwd())
+        record_world(first.folder, "")
+        assert conflicting_project(choose_world(None, [second], None)) == str(Path.cwd()), (
+            "going on by name changes no project"
+        )
         Path("world.yaml").unlink()
         Path.cwd().rename(tmp_path / "moved")
-        assert other_project(choose(None, [second], None)) == "", "the first project is gone, so it was moved"
+        assert conflicting_project(choose_world(None, [second], None)) == "", (
+            "the first project is gone, so it was moved"
+        )
 
     def test_another_terminal_is_told_where_the_command_is(
         self, base: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -162,7 +176,7 @@ class TestChoosing:
         world = LocalWorld("aurora", base / "aurora", running, "http://127.0.0.1:8080")
         monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         error = GatewayUnreachable("no answer from http://127.0.0.1:8080: nothing runs there")
-        local_worlds.explain_silence(error)
+        local_worlds.explain_unreachable(error)
         assert told in str(error)
 
     def test_why_a_node_here_is_silent(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -178,7 +192,7 @@ class TestChoosing:
             (8082, "aurora runs at http://127.0.0.1:8080"),
         ):
             error = GatewayUnreachable(f"no answer from http://127.0.0.1:{port} in time")
-            local_worlds.explain_silence(error)
+            local_worlds.explain_unreachable(error)
             assert told in str(error)
 
     def test_status_says_why_a_world_does_not_come_up(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -190,26 +204,26 @@ class TestChoosing:
 
         known = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway=DEFAULT_GATEWAY, data="")
         monkeypatch.setattr(GatewayClient, "status", silent)
-        monkeypatch.setattr(status_command, "world_behind", behind)
+        monkeypatch.setattr(status_command, "world_state_for_gateway", behind)
         result = invoke("status")
         assert (result.exit_code, "no answer" in result.stderr) == (NO_ANSWER, True)
         assert "the log is damaged" in result.stdout
 
     def test_a_small_world_belongs_to_the_folder_in_which_it_was_begun(self, base: Path, tmp_path: Path) -> None:
-        first = choose(None, [], None)
+        first = choose_world(None, [], None)
         make(first.folder)
-        remember(first.folder, first.project)
+        record_world(first.folder, first.project)
         invoke("init")
-        assert other_project(choose(None, [], None)) == "", "its manifests were written later"
+        assert conflicting_project(choose_world(None, [], None)) == "", "its manifests were written later"
         second = tmp_path / "second"
         second.mkdir()
         Path("world.yaml").rename(second / "world.yaml")
-        assert other_project(choose(None, [second], None)) == str(Path.cwd())
+        assert conflicting_project(choose_world(None, [second], None)) == str(Path.cwd())
 
     def test_the_data_of_a_node_is_no_world(self, base: Path, tmp_path: Path) -> None:
         (tmp_path / "restored" / "log").mkdir(parents=True)
         with pytest.raises(AgentWorldError, match="look at it: `agentworld verify "):
-            choose(None, [], tmp_path / "restored")
+            choose_world(None, [], tmp_path / "restored")
 
 
 class TestKeeping:
@@ -234,7 +248,7 @@ class TestKeeping:
         assert "`agentworld up` makes one" in invoke("list").stdout
         make(base / "aurora")
         make(tmp_path / "a place", "mars")
-        remember(tmp_path / "a place", "")
+        record_world(tmp_path / "a place", "")
         (base / "stray").mkdir()
         (base / "notes.txt").touch()
         found = json.loads(invoke("list", "--output", "json").stdout)
@@ -242,9 +256,9 @@ class TestKeeping:
             ("aurora", False, str(base / "aurora")),
             ("mars", False, str(tmp_path / "a place")),
         ]
-        assert words_for(tmp_path / "a place") == f"--data '{tmp_path}/a place'"
+        assert world_arguments(tmp_path / "a place") == f"--data '{tmp_path}/a place'"
         with pytest.raises(AgentWorldError, match="no world runs here"):
-            only_running()
+            only_running_world_dir()
 
     def test_a_world_begins_anew_with_its_manifests_and_nothing_else(self, base: Path) -> None:
         home = make(base / "aurora")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from agentworld_node.cli.commands.dev import _example_action
 from agentworld_node.cli.module_files import read_module
-from agentworld_node.cli.script_hints import example_of, start_of
+from agentworld_node.cli.script_hints import find_example_action, initial_state_fingerprint
 
 LAKE = """
 from agentworld import every_beat, on, start
@@ -28,25 +28,32 @@ def fish(state, action):
 
 
 def test_an_action_to_try_has_the_fields_that_its_rule_reads() -> None:
-    assert example_of(LAKE) == ("lake.fish", {"fish": 1, "hook": 1})
+    assert find_example_action(LAKE) == ("lake.fish", {"fish": 1, "hook": 1})
     typed = 'C = Literal["a", "b"]\n@on("x.y")\ndef f(s, a, c: C, n: Annotated[int, range(5, 9)], more: int = 2): ...'
-    assert example_of(typed) == ("x.y", {"c": "a", "n": 5})
-    assert example_of("start({})") is None
+    assert find_example_action(typed) == ("x.y", {"c": "a", "n": 5})
+    assert find_example_action("start({})") is None
 
 
 def test_another_start_is_seen_and_another_way_to_write_it_is_none() -> None:
-    assert start_of(LAKE) == start_of(LAKE.replace('{"stock": FISH}', "\n    {'stock': FISH, }  # much\n"))
-    assert start_of(LAKE) == start_of(LAKE.replace("- action", "+ action"))
-    assert start_of(LAKE) != start_of(LAKE.replace("10_000", "20_000"))
-    assert start_of(LAKE) != start_of(LAKE.replace('{"stock": FISH}', '{"stock": FISH, "caught": {}}'))
+    assert initial_state_fingerprint(LAKE) == initial_state_fingerprint(
+        LAKE.replace('{"stock": FISH}', "\n    {'stock': FISH, }  # much\n")
+    )
+    assert initial_state_fingerprint(LAKE) == initial_state_fingerprint(LAKE.replace("- action", "+ action"))
+    assert initial_state_fingerprint(LAKE) != initial_state_fingerprint(LAKE.replace("10_000", "20_000"))
+    assert initial_state_fingerprint(LAKE) != initial_state_fingerprint(
+        LAKE.replace('{"stock": FISH}', '{"stock": FISH, "caught": {}}')
+    )
 
 
 def test_a_long_script_has_hints_too_and_one_at_the_limit_of_the_parser_none() -> None:
     long = LAKE.replace("10_000", "+".join(["1"] * 900))
-    assert start_of(long) == start_of(long + "# more")
-    assert start_of(long) != start_of(long.replace("1+1", "1+2", 1))
-    assert example_of(long) == example_of(LAKE)
-    assert (start_of(LAKE + "+" * 50_000 + "1"), example_of(LAKE + "+" * 50_000 + "1")) == ("", None)
+    assert initial_state_fingerprint(long) == initial_state_fingerprint(long + "# more")
+    assert initial_state_fingerprint(long) != initial_state_fingerprint(long.replace("1+1", "1+2", 1))
+    assert find_example_action(long) == find_example_action(LAKE)
+    assert (initial_state_fingerprint(LAKE + "+" * 50_000 + "1"), find_example_action(LAKE + "+" * 50_000 + "1")) == (
+        "",
+        None,
+    )
 
 
 def test_the_action_to_try_of_a_compiled_module_fits_its_description() -> None:

@@ -73,10 +73,10 @@ def test_a_node_starts_without_the_parser_where_only_its_configuration_is_named(
     monkeypatch.setenv("AGENTWORLD_DRAIN_SECONDS", drain)
     monkeypatch.setattr(foreground, "run_node", lambda path, drain_seconds: started.append((path, drain_seconds)))
     if seconds is None:
-        assert not foreground.run_plain_words(words)
+        assert not foreground.try_run_node_directly(words)
     else:
         with pytest.raises(SystemExit):
-            foreground.run_plain_words(words)
+            foreground.try_run_node_directly(words)
     assert started == ([] if seconds is None else [(Path("node.json"), seconds)])
 
 

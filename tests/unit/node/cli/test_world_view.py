@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
-from agentworld_node.cli.world_view import watching
+from agentworld_node.cli.world_view import observe_command
 from agentworld_node.supervisor.status import NodeState, WorldState
 
 NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
@@ -25,4 +25,4 @@ def test_an_observer_is_sent_to_a_node_that_answers_here(tmp_path, runs):
         for name in NAMES[:3]
     ]
     state = WorldState(world="ada", world_id="w", genesis_hash="ab", gateway="", data=str(tmp_path), nodes=tuple(nodes))
-    assert watching(state).endswith(f"--peer {runs}:1")
+    assert observe_command(state).endswith(f"--peer {runs}:1")

@@ -32,7 +32,7 @@ async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> Runnin
     """A validator with three dead letters and its keys where a pod has them."""
     alone.material.write_settings({"replay": {"suspend": True}})
     (node,) = await alone.start("v0")
-    monkeypatch.setattr(alert_requests, "POD_KEYS", Path(node.node.config.key_folder))
+    monkeypatch.setattr(alert_requests, "POD_KEY_DIR", Path(node.node.config.key_folder))
     found = node.node.alerts
     assert found is not None
     await found.delivery.change(found.delivery.queue.accept, alerts(3), ["log"], max_waiting=0, now_ms=now_ms())
@@ -87,7 +87,7 @@ async def test_alerts_are_counted_and_sinks_tested(letters: RunningNode, monkeyp
     assert "v0" in (await run(letters, "alerts", "list")).output
     assert await answer(letters, "alerts", "test") == [{"name": "log", "error": ""}]
     assert "took it" in (await run(letters, "alerts", "test")).output
-    monkeypatch.setattr(alert_requests, "POD_KEYS", Path("none"))
+    monkeypatch.setattr(alert_requests, "POD_KEY_DIR", Path("none"))
     refused = await run(letters, "alerts", "test")
     assert (refused.exit_code, "run this in the pod of v0" in refused.output) == (FAILED, True)
     key = Path(letters.node.config.key_folder) / "g1.pem"

@@ -47,7 +47,7 @@ async def test_a_migration_is_announced_before_the_world_starts(
         raise NotAvailable("not in this test")
 
     monkeypatch.setattr(dev.Supervisor, "run", refuse_to_start)
-    monkeypatch.setattr(dev, "log_to", lambda _path: None)
+    monkeypatch.setattr(dev, "log_to_file", lambda _path: None)
     monkeypatch.setattr(dev, "raise_open_file_limit", lambda: None)
     monkeypatch.setattr(dev, "is_free", lambda _port: False)
     folder = tmp_path / "world"
@@ -91,7 +91,7 @@ def test_a_world_that_one_key_of_this_machine_cannot_change_is_refused(
     assert "there is no such file" in refused(tmp_path / "nowhere.py")
     assert "which runs; leave --fresh out" in refused(COUNTER, "--fresh")
     assert "is not on this machine" in refused(COUNTER)
-    monkeypatch.setattr(dev, "folder_behind", lambda _gateway: tmp_path)
+    monkeypatch.setattr(dev, "world_dir_for_gateway", lambda _gateway: tmp_path)
     read = GatewayClient.directory
 
     async def of_two(client: GatewayClient) -> Directory:

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.event_text import HIDDEN_KINDS, SENTENCES
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_node.cli.event_lines import _COLOURS, sentence
+from agentworld_node.cli.event_lines import _PROBLEM_COLORS, sentence
 
 
 @pytest.mark.parametrize(
@@ -52,4 +52,4 @@ def test_events_are_told_in_words_or_as_they_are(kind: str, payload: Any, says: 
 
 @pytest.mark.slow
 def test_only_events_that_there_are_have_words() -> None:
-    assert {*(kind.split()[0] for kind in SENTENCES), *_COLOURS, *HIDDEN_KINDS} <= set(EVENT_KINDS)
+    assert {*(kind.split()[0] for kind in SENTENCES), *_PROBLEM_COLORS, *HIDDEN_KINDS} <= set(EVENT_KINDS)

@@ -92,7 +92,7 @@ def test_what_cannot_be_made_leaves_nothing(archive: Path, tmp_path: Path, monke
     assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
     assert invoke("fork", "--as", "test", "--height", 9, *words).exit_code == NO_ANSWER
     assert invoke("fork", "--as", "test", "--genesis-hash", "0" * 64, *words).exit_code == NOT_VERIFIED
-    monkeypatch.setattr(fork, "small_world", lambda *_, **__: 1 / 0)
+    monkeypatch.setattr(fork, "minimal_manifests", lambda *_, **__: 1 / 0)
     assert invoke("fork", "--as", "test", *words).exit_code == FAILED
     assert not [*tmp_path.iterdir()]
 

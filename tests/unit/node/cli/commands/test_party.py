@@ -22,7 +22,7 @@ from agentworld_core.membership import party_cards
 from agentworld_core.membership.drafts import Draft, bare, read_draft
 from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
-from agentworld_node.cli.card_files import given_card
+from agentworld_node.cli.card_files import load_card
 from agentworld_node.supervisor import shared_genesis
 from agentworld_node.supervisor.processes import free_port
 from tests.unit.control.parties import Party, Shared, SharedChain, party
@@ -56,7 +56,7 @@ def test_a_card_is_the_same_each_time_and_keeps_its_keys_at_another_address() ->
     assert card("ada") == first
     moved = card("ada", "--address", "ada.example:4002", "--address", "[2001:db8::1]:4002")
     assert moved["governance_key_id"] == first["governance_key_id"]
-    assert [member.member_id for member in given_card("ada.card").members] == ["ada-0", "ada-1"]
+    assert [member.member_id for member in load_card("ada.card").members] == ["ada-0", "ada-1"]
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path) ->
 )
 def test_cards_and_invitations_are_found_in_surrounding_text(template: str) -> None:
     text = card("ada")["card"]
-    assert given_card(template.format("\n".join(textwrap.wrap(text, 70)))) == given_card(text)
+    assert load_card(template.format("\n".join(textwrap.wrap(text, 70)))) == load_card(text)
     invitation = Invitation(world_id="shared", genesis_hash="0" * 64, peers=["ada.example:4001"])
     assert read_invitation(template.format(invitation.text()), field="INVITATION") == invitation
 
@@ -130,7 +130,7 @@ def test_a_reply_that_quotes_another_card_is_refused() -> None:
 def test_a_card_is_read_as_mail_and_editors_leave_it(encoding: str, tmp_path: Path) -> None:
     text = card("ada")["card"]
     (tmp_path / "mail").write_bytes("".join(f"> {line}\r\n" for line in textwrap.wrap(text, 70)).encode(encoding))
-    assert given_card("mail") == given_card(text) == given_card("ada.card")
+    assert load_card("mail") == load_card(text) == load_card("ada.card")
 
 
 def test_a_card_that_was_cut_or_changed_is_refused() -> None:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from agentworld_client.status import MemberRevocations, Reconciliation
-from agentworld_node.cli.node_status import agreement
+from agentworld_node.cli.node_status import describe_revocation_sync
 
 NOON = 1_767_268_800_000
 
 
 def test_who_does_not_agree_is_named_with_since_when() -> None:
     same, other = (MemberRevocations(node_id=name, state="in_sync", since_ms=NOON) for name in ("v1", "v2"))
-    assert agreement(Reconciliation()) == "not compared by this node"
-    assert agreement(Reconciliation(compared_ms=NOON, members=(same, other))) == "all agree"
+    assert describe_revocation_sync(Reconciliation()) == "not compared by this node"
+    assert describe_revocation_sync(Reconciliation(compared_ms=NOON, members=(same, other))) == "all agree"
     away = MemberRevocations(node_id="v2", state="silent", since_ms=NOON)
     found = Reconciliation(compared_ms=NOON, members=(same, away))
-    assert agreement(found) == "v2 silent since 2026-01-01 12:00:00 UTC"
+    assert describe_revocation_sync(found) == "v2 silent since 2026-01-01 12:00:00 UTC"
