@@ -111,7 +111,8 @@ def _check_vote(certificate: CommitCertificate, entry: CertificateVote, director
     try:
         key = key_in_directory(directory, entry.validator_id, entry.key_id)
     except AgentWorldError as error:
-        error.field = f"{field}.{'validator_id' if error.field == 'member_id' else error.field}"
+        entry_field = "validator_id" if error.field == "member_id" else error.field
+        error.field = f"{field}.{entry_field}"
         raise
     if not verify_bytes(key.public_key, entry.signature, signed_bytes(vote_from_certificate(certificate, entry))):
         raise InvalidSignature("does not verify", field=f"{field}.signature", value=entry.validator_id)

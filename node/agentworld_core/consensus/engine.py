@@ -306,7 +306,8 @@ class ConsensusEngine:
         needs_marker = recovery.state is RecoveryState.REPLAYING and not self._has_marked
         if recovery.is_complete == self._marked_complete and not needs_marker:
             return []
-        self._marked_complete, self._has_marked = recovery.is_complete, True
+        self._marked_complete = recovery.is_complete
+        self._has_marked = True
         return [MarkVoteRecord(recovery.is_complete, voting.height)]
 
     def _dispatch(self, voting: HeightVoting, event: Event) -> list[Effect]:
@@ -357,7 +358,9 @@ class ConsensusEngine:
                 return []
             proofs = self._late_vote_checker.add(self._voting.height, self._voting.book, started.certificate)
             effects.extend(RecordEvidence(proof) for proof in proofs)
-        self._opens_at_ms = max(now_ms, self._opens_at_ms + (self.settings.block_interval_ms if self._voting else 0))
+        # The first height after a start has no previous block to keep a distance from.
+        interval_ms = self.settings.block_interval_ms if self._voting else 0
+        self._opens_at_ms = max(now_ms, self._opens_at_ms + interval_ms)
         self._rebroadcasts = (Round(0, 0), 0)
         self._proposal_checker.forget_below(started.height)
         voting = HeightVoting(self.settings, started, self._proposers)
@@ -388,7 +391,9 @@ class ConsensusEngine:
         if height == voting.height + 1:
             self._next_height_buffer.add(event)
         decided_height = self._next_height_buffer.note_height(voting.directory, event, current_height=voting.height)
-        return [RequestSync(decided_height)] if decided_height is not None and not voting.decided else []
+        if decided_height is None or voting.decided:
+            return []
+        return [RequestSync(decided_height)]
 
     def _set_timers(self, voting: HeightVoting, now_ms: int, *, busy: bool) -> list[SetTimer | CancelTimer]:
         """Return the effects that start and cancel timers.

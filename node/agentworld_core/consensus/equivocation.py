@@ -168,13 +168,15 @@ class EvidenceSet:
         # The digest covers the slots, not the proofs. Three conflicting votes in one slot yield three different proofs,
         # and each node stores the first one that it sees. Once a validator has the maximum number of proofs, nodes may
         # also hold proofs for different slots, so the slots are left out as well.
-        offenses: list[Value] = [
-            [validator_id, "enough"]
-            if len(slots) >= MAX_PROOFS_PER_VALIDATOR
-            else [validator_id, *(list(slot) for slot in sorted(slots))]
-            for validator_id, slots in sorted(self._slots_by_validator.items())
-        ]
-        return content_id(encode_value("full" if len(self._items) >= MAX_EVIDENCE else offenses))
+        if len(self._items) >= MAX_EVIDENCE:
+            return content_id(encode_value("full"))
+        offenses: list[Value] = []
+        for validator_id, slots in sorted(self._slots_by_validator.items()):
+            if len(slots) >= MAX_PROOFS_PER_VALIDATOR:
+                offenses.append([validator_id, "enough"])
+            else:
+                offenses.append([validator_id, *(list(slot) for slot in sorted(slots))])
+        return content_id(encode_value(offenses))
 
     def as_message(self, world_id: str) -> Evidence:
         """Return the wire message that lists all proofs, sorted by content id."""

@@ -254,9 +254,11 @@ class HeightVoting:
             # Lines 65 to 67: no block got a quorum of precommits in time, so start the next round. Not in the paper: if
             # the rotation has included an honest proposer and still got no quorum, the other validators may be in a
             # higher term, so try to join that term instead.
-            tried = self.round.attempt + 1 - SEQUENCER_ATTEMPTS
-            if tried <= 0 or tried % rotation_for_f_plus_1(self.directory) or not self._join_higher_term():
-                self._start_round(Round(self.round.term, self.round.attempt + 1))
+            rotation_attempts = self.round.attempt + 1 - SEQUENCER_ATTEMPTS
+            rotation_failed = rotation_attempts > 0 and rotation_attempts % rotation_for_f_plus_1(self.directory) == 0
+            if rotation_failed and self._join_higher_term():
+                return
+            self._start_round(Round(self.round.term, self.round.attempt + 1))
         elif kind == "stall" and self.book.tally(self.round, PRECOMMIT).weight < self.book.quorum:
             # Not in the paper, where all validators go through the same rounds. Here they may be split across terms,
             # and then no round gets the quorum of precommits that line 47 requires for leaving it.
@@ -331,7 +333,9 @@ class HeightVoting:
         if self.step is VotingStep.PROPOSE:
             self._propose()
             return self._prevote()
-        return self.step is VotingStep.PREVOTE and self._precommit()
+        if self.step is VotingStep.PREVOTE:
+            return self._precommit()
+        return False
 
     def _propose(self) -> None:
         # Lines 14 to 19: propose the valid value if there is one, otherwise a new block. An idle world needs no block.
@@ -345,7 +349,8 @@ class HeightVoting:
         elif self._built is not None and (block_and_batch := self._built.made) is not None:
             self._propose_block(block_and_batch, content_id(encode(block_and_batch[0])), polka_round=None)
         elif not self._build_requested and (self.work_pending or self.proposals.seen):
-            self._build_requested, self._built = True, None
+            self._build_requested = True
+            self._built = None
             self._effects.append(BuildBlock(self.height, self.round))
 
     def _prevote(self) -> bool:
@@ -397,7 +402,8 @@ class HeightVoting:
         # round before a restart.
         self.round = round_
         self.step = self.own.step(round_)
-        self._build_requested, self._built = False, None
+        self._build_requested = False
+        self._built = None
         self.book.prune(round_)
         self.proposals.prune(round_, needed=self._is_block_needed)
         self.verdicts = {

@@ -153,8 +153,6 @@ class TimeoutBackoff:
 
     def tries(self, round_: Round) -> int:
         """Return the number of attempts at this height that preceded the given round."""
-        return (
-            self._attempts_in_past_terms
-            + round_.attempt
-            - (self._first.attempt if round_.term == self._first.term else 0)
-        )
+        # A height may skip the sequencer's attempts of its first term. These were never made, so they do not count.
+        skipped = self._first.attempt if round_.term == self._first.term else 0
+        return self._attempts_in_past_terms + round_.attempt - skipped

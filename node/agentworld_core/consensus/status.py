@@ -123,14 +123,10 @@ def _missing_decided_block(voting: HeightVoting) -> str | None:
     """Return the hash of a block that a quorum has precommitted but this node does not have, or None."""
     if voting.decided:
         return None
-    return next(
-        (
-            block_hash
-            for _, block_hash in voting.book.quorum_blocks(PRECOMMIT)
-            if voting.proposals.block(block_hash) is None
-        ),
-        None,
-    )
+    for _, block_hash in voting.book.quorum_blocks(PRECOMMIT):
+        if voting.proposals.block(block_hash) is None:
+            return block_hash
+    return None
 
 
 def _ballots(voting: HeightVoting) -> tuple[Ballot, ...]:
@@ -288,7 +284,8 @@ def _diagnose(snapshot: ConsensusSnapshot) -> tuple[str, str]:
     if view.missing_decided_block is not None:
         return FETCHING_BLOCK, f"height {view.height} is decided; this node fetches its block"
     if not view.active:
-        return IDLE, "paused: go on with `agentworld time run`" if snapshot.paused else "idle: no actions wait"
+        message = "paused: go on with `agentworld time run`" if snapshot.paused else "idle: no actions wait"
+        return IDLE, message
     return (
         _diagnose_quorum(snapshot, view)
         or _diagnose_revocations(snapshot)
@@ -354,8 +351,8 @@ def _diagnose_proposer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[s
 
 def _diagnose_rotation(lease: LeaseObservation | None) -> tuple[str, str]:
     state, cause = NO_PROPOSAL, "nothing came of the writer's attempts"
-    if lease is not None:
-        state, cause = _diagnose_missing_holder(lease) or (state, cause)
+    if lease is not None and (problem := _diagnose_missing_holder(lease)):
+        state, cause = problem
     return state, f"{cause}; the validators propose in turn"
 
 
@@ -404,7 +401,8 @@ def _weight_for_proposal(view: HeightView, phase: int) -> int:
 def _describe_missing_votes(view: HeightView, phase: int, description: str) -> str:
     missing_weight = view.quorum - view.weight(phase)
     unit = "" if view.is_uniform() else "weight "
-    return f"waits for {unit}{missing_weight} more of {view.quorum} {description}: {_format_names(view.missing(phase))} missing"
+    absent = _format_names(view.missing(phase))
+    return f"waits for {unit}{missing_weight} more of {view.quorum} {description}: {absent} missing"
 
 
 def _format_names(names: list[str], *, limit: int = 8) -> str:

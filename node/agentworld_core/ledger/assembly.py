@@ -122,18 +122,22 @@ def assemble_block(
             if len(actions) > 1 and len(encode(block)) + len(encode(batch)) > PROPOSAL_BYTES:
                 raise _Cut(len(actions) // 2, overflowed=True)
         except _Cut as cut:
-            count, overflowed = cut.count, overflowed or cut.overflowed
+            count = cut.count
+            overflowed = overflowed or cut.overflowed
         except Exception as error:
             if trial.done == _NOT_STARTED:
                 raise
             count = 0
             if trial.done == _BEFORE_ACTIONS or not actions:
+                # No action is to blame, so retry without the beat.
                 if not trial.can_postpone_beat:
                     raise
                 failures.append(Failure(action=None, module_id=trial.last_module_id, error=error))
                 header = replace(header, timestamp_ms=time_before_beat(chain, header.timestamp_ms))
-                # After a timeout the round has no time left, and the actions wait for the next block.
-                actions, beat_only = () if isinstance(error, DeadlineExceeded) else actions, False
+                if isinstance(error, DeadlineExceeded):
+                    # After a timeout the round has no time left, and the actions wait for the next block.
+                    actions = ()
+                beat_only = False
                 is_timed = True
                 continue
             if trial.done > 0 and len(actions) > 1:
@@ -150,10 +154,12 @@ def assemble_block(
                 beat_only=beat_only,
                 actions_ms=trial.actions_ms(),
             )
+        actions = actions[:count]
+        beat_only = trial.has_beat and count == 0
         # The remaining actions have just been executed in time, so no timeout may interrupt the retry or blame an
         # action. The batch is still cut between two actions after the deadline, because the machine may have slowed
         # down since.
-        actions, beat_only, is_timed = actions[:count], trial.has_beat and count == 0, False
+        is_timed = False
 
 
 def count_fitting(actions: Sequence[ActionEnvelope]) -> int:

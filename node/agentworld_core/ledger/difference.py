@@ -113,8 +113,12 @@ def differing_segment(
 
 
 def _build_difference(what: str, number: int, first: Any, second: Any, cause: tuple[str, int]) -> Difference:
-    field, stated, executed = what, _NOTHING if first is None else first, _NOTHING if second is None else second
-    if first is not None and second is not None:
+    """Describe how two events or receipts differ. ``cause`` is the id and position of the responsible action."""
+    if first is None or second is None:
+        field = what
+        stated = _NOTHING if first is None else first
+        executed = _NOTHING if second is None else second
+    else:
         field, stated, executed = _first_differing_field(first, second)
     return Difference(
         what=what,

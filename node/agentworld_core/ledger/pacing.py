@@ -53,7 +53,10 @@ class BlockSizer:
             self._limit_by_cost = None
         elif self._limit_by_cost is not None and count >= self._limit_by_cost:
             # Grow slowly near the size that overflowed, and double once the actions have clearly become cheaper.
-            self._limit_by_cost += count if count >= 2 * self._overflowed_at else count // 16 + 1
+            if count >= 2 * self._overflowed_at:
+                self._limit_by_cost += count
+            else:
+                self._limit_by_cost += count // 16 + 1
 
 
 SLOW_BUILD_MS = 300

@@ -190,7 +190,8 @@ def _proposer_key(directory: Directory, signed: WorldBlock | ActionBatch) -> byt
     try:
         return key_in_directory(directory, signed.proposer_id, signed.key_id).public_key
     except AgentWorldError as error:
-        error.field = "proposer_id" if error.field == "member_id" else error.field
+        if error.field == "member_id":
+            error.field = "proposer_id"
         raise
 
 

@@ -78,7 +78,8 @@ class DeferredActions:
             # Otherwise a stream of invalid gossip would look like pending work forever, and cause timeouts.
             if not self._may_defer_burst or self._entries or len(entries) < BUSY_ACTIONS:
                 return entries
-            self._may_defer_burst, self._busy_until_ms = False, now_ms + STALL_MS
+            self._may_defer_burst = False
+            self._busy_until_ms = now_ms + STALL_MS
         for position, entry in enumerate(entries):
             action = entry.action
             encoded, existing = encode(action), self._entries.get(action.action_id)
@@ -131,7 +132,9 @@ class DeferredActions:
     def remove(self, action_ids: Iterable[str]) -> int:
         """Remove the actions with these ids, and return how many of them had been deferred."""
         count = len(self._entries)
-        for action_id in action_ids if count else ():
+        if not count:
+            return 0
+        for action_id in action_ids:
             entry = self._entries.pop(action_id, None)
             if entry is not None:
                 self._nonces.remove((entry.action.actor_id, entry.action.nonce))

@@ -162,8 +162,11 @@ class LeaseKeeper:
         if record.term < self._highest_term:
             return self._highest_term, None
         if record.holder == self.holder_id:
-            return record.term, self.holder_id if self.is_held(now_ms) else None
-        return record.term, None if self._has_expired(record, now_ms) else record.holder
+            # The holder stops at its renew deadline, before the lease expires on other nodes.
+            holder = self.holder_id if self.is_held(now_ms) else None
+        else:
+            holder = None if self._has_expired(record, now_ms) else record.holder
+        return record.term, holder
 
     def expires_in(self, now_ms: int) -> int | None:
         """Return the milliseconds until the lease ends unless it is renewed, or None if it has no holder.

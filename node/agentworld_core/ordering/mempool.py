@@ -232,7 +232,8 @@ class Mempool:
         actor = actors.get(action.public_key) or _Actor()
         if action.nonce in actor.actions:
             raise NonceContested(action.nonce, waiting=actor.actions[action.nonce][0].action_id)
-        if len(actor.nonces) >= self.limits.max_per_actor * (FORWARDED_LIMIT_FACTOR if forwarded else 1):
+        limit_factor = FORWARDED_LIMIT_FACTOR if forwarded else 1
+        if len(actor.nonces) >= self.limits.max_per_actor * limit_factor:
             detail = f"the actor has {len(actor.nonces)} actions waiting, the most it may have"
             raise ActorLimit(
                 detail,
@@ -298,9 +299,9 @@ class Mempool:
             return True
         if not limits.max_per_source:
             return False
-        return source_count >= limits.max_per_source * 7 // 8 or (
-            key is not None and key.queue.count >= limits.max_per_source
-        )
+        if source_count >= limits.max_per_source * 7 // 8:
+            return True
+        return key is not None and key.queue.count >= limits.max_per_source
 
     def _check_room(self, entry: PendingAction, size: int, *, forwarded: bool) -> None:
         """Raise Busy if the action would exceed a limit, or use room that is reserved for lighter senders."""
@@ -393,10 +394,12 @@ class Mempool:
         batch: list[ActionEnvelope] = []
         used_bytes = 0
         for action, size in self._scheduled(now_ms):
-            if len(batch) >= limits.max_actions or size <= limits.max_bytes < used_bytes + size:
+            if len(batch) >= limits.max_actions:
                 break
             if size > limits.max_bytes:
                 continue
+            if used_bytes + size > limits.max_bytes:
+                break
             used_bytes += size
             batch.append(action)
         self._last_batch = tuple(batch)

@@ -69,7 +69,7 @@ class RateLimiter:
             wait = self._queue[0][0] - now
         else:
             wait = self._deficit(source, now) - max(0, self.limit.burst - count) * _ACTION_COST
-        return -(-max(0, wait) // self.limit.per_second)
+        return -(-max(0, wait) // self.limit.per_second)  # rounded up
 
     def _advance(self, now_ms: int) -> int:
         """Advance the internal clock to ``now_ms`` and return its value. A backward step of ``now_ms`` is ignored."""
