@@ -83,20 +83,20 @@ class OfferedBatches:
 
     def __init__(self) -> None:
         self._fetches: dict[str, BatchFetch] = {}
-        self.kept: dict[str, ServedBatch] = {}
+        self.served: dict[str, ServedBatch] = {}
         """The batches that this node serves, by content id."""
 
-    def keep(self, block: WorldBlock, encoded: bytes) -> ServedBatch:
+    def serve(self, block: WorldBlock, encoded: bytes) -> ServedBatch:
         """Start serving a block's encoded batch to peers. This may evict an older batch of the same proposer."""
         parts = (encoded[start : start + PART_BYTES] for start in range(0, len(encoded), PART_BYTES))
-        batch = self.kept[block.action_root] = ServedBatch(block, encoded, tuple(map(content_id, parts)))
+        batch = self.served[block.action_root] = ServedBatch(block, encoded, tuple(map(content_id, parts)))
         # The limit is per proposer, so a proposer that sends many batches evicts only its own.
-        proposer_roots = [root for root, served in self.kept.items() if served.block.proposer_id == block.proposer_id]
+        proposer_roots = [root for root, served in self.served.items() if served.block.proposer_id == block.proposer_id]
         for root in proposer_roots[:-SERVED_PER_PROPOSER]:
-            del self.kept[root]
+            del self.served[root]
         return batch
 
-    def offer(self, peer_id: str, offer: ProposalOffer, *, members: Iterable[str]) -> BatchFetch | None:
+    def add_offer(self, peer_id: str, offer: ProposalOffer, *, members: Iterable[str]) -> BatchFetch | None:
         """Record a peer's verified offer of a batch that this node does not have.
 
         ``members`` are the currently connected members, which may be asked for the batch. Return the download that the
@@ -112,7 +112,7 @@ class OfferedBatches:
         fetch.lacking.discard(peer_id)  # the new offer says that the peer has the batch now
         return fetch if existing is None else None
 
-    def ended(self, fetch: BatchFetch, batch: bytes | None) -> list[bytes]:
+    def finish_fetch(self, fetch: BatchFetch, batch: bytes | None) -> list[bytes]:
         """Finish a download, and return the encoded full proposals that the fetched batch completes.
 
         ``batch`` is None if the download failed. The result is empty in that case, and if the download has been
@@ -124,17 +124,17 @@ class OfferedBatches:
         del self._fetches[root]
         if batch is None:
             return []
-        self.keep(fetch.block, batch)
+        self.serve(fetch.block, batch)
         return list(dict.fromkeys(encode_full_proposal(offer, batch) for offer in fetch.offers.values()))
 
-    def decided(self, height: int) -> None:
+    def note_decided(self, height: int) -> None:
         """Cancel all downloads up to a decided height, and stop serving the batches of lower heights.
 
         The batches of the decided height are still served, because other nodes may not have decided it yet.
         """
         for root in [root for root, fetch in self._fetches.items() if fetch.block.height <= height]:
             self._fetches.pop(root).members.clear()  # stops the running download from asking further peers
-        self.kept = {root: batch for root, batch in self.kept.items() if batch.block.height >= height}
+        self.served = {root: batch for root, batch in self.served.items() if batch.block.height >= height}
 
     def _make_room(self, peer_id: str) -> None:
         """Drop a peer's oldest offers to make room for a new one. A download without any offer is canceled."""

@@ -137,7 +137,7 @@ class EvidenceSet:
     def __len__(self) -> int:
         return len(self._items)
 
-    def lacks(self, evidence: Equivocation) -> bool:
+    def would_add(self, evidence: Equivocation) -> bool:
         """Return whether ``add`` would store the proof: its slot has no proof yet, and the set has room for it."""
         slots = self._slots_by_validator.get(offender_of(evidence), {})
         has_room = len(slots) < MAX_PROOFS_PER_VALIDATOR and len(self._items) < MAX_EVIDENCE
@@ -145,7 +145,7 @@ class EvidenceSet:
 
     def add(self, evidence: Equivocation) -> bool:
         """Add a verified proof. Return False if its slot already has a proof or the set has no room for it."""
-        if not self.lacks(evidence):
+        if not self.would_add(evidence):
             return False
         self._items[evidence_id(evidence)] = evidence
         self._slots_by_validator.setdefault(offender_of(evidence), {})[slot_of(evidence.first)] = None

@@ -186,7 +186,7 @@ class BlockBuilt:
 
     height: int
     round: Round
-    made: tuple[WorldBlock, ActionBatch] | None
+    result: tuple[WorldBlock, ActionBatch] | None
 
 
 @dataclass(frozen=True)

@@ -169,7 +169,7 @@ class HeightVoting:
         """Handle a change of the sequencer lease. A higher term starts a new round."""
         if not self.decided and self.proposers.term > self.round.term:
             self._start_round(Round(self.proposers.term, 0))
-        elif self._built is not None and self._built.made is None:
+        elif self._built is not None and self._built.result is None:
             # A sequencer that is short of CPU may renew its lease late, and builds no block while the lease has lapsed.
             # Without another build request it would propose nothing until the round times out.
             self._build_requested = False
@@ -346,7 +346,7 @@ class HeightVoting:
         if self.valid is not None:
             body = self.valid.body
             self._propose_block((body.block, body.batch), self.valid.block_hash, polka_round=self.valid.round)
-        elif self._built is not None and (block_and_batch := self._built.made) is not None:
+        elif self._built is not None and (block_and_batch := self._built.result) is not None:
             self._propose_block(block_and_batch, content_id(encode(block_and_batch[0])), polka_round=None)
         elif not self._build_requested and (self.work_pending or self.proposals.seen):
             self._build_requested = True

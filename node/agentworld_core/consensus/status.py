@@ -57,7 +57,7 @@ class HeightView:
     # The hash of a block that a quorum has precommitted, but that this node does not have yet.
     missing_decided_block: str | None
     # Whether the members propose round-robin, because the world has no lease or the sequencer's attempts have failed.
-    in_turn: bool
+    is_round_robin: bool
     # The proposer of the round, if known.
     proposer: str | None
     # The validator that may still propose in the round. None once the lease is released or has expired.
@@ -100,7 +100,7 @@ def view_of(voting: HeightVoting) -> HeightView:
         open=voting.interval_elapsed,
         decided=voting.decided,
         missing_decided_block=_missing_decided_block(voting),
-        in_turn=voting.proposers.rotates(voting.round),
+        is_round_robin=voting.proposers.rotates(voting.round),
         proposer=voting.proposers.proposer_of(voting.round, height=height, directory=directory),
         may_propose=voting.proposers.active_proposer(voting.round, height=height, directory=directory),
         proposal=block_hash,
@@ -333,7 +333,7 @@ def _diagnose_proposer(snapshot: ConsensusSnapshot, view: HeightView) -> tuple[s
     if view.proposal is not None:
         return None
     lease = snapshot.lease
-    if view.in_turn and not snapshot.leaseless:
+    if view.is_round_robin and not snapshot.leaseless:
         return _diagnose_rotation(lease)
     if lease is not None and not snapshot.leaseless and (problem := _diagnose_lease(lease, view)):
         return problem

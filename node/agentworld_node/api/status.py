@@ -195,7 +195,7 @@ def _view_document(view: HeightView | None, connected: tuple[str, ...]) -> dict[
         "epoch": view.epoch,
         "round": _round_document(view.round),
         "step": view.step or None,
-        "in_turn": view.in_turn,
+        "in_turn": view.is_round_robin,
         "proposer": view.proposer,
         "may_propose": view.may_propose,
         "proposal": view.proposal,

@@ -66,7 +66,7 @@ class OfferExchange:
         """
         if size <= MAX_FULL_PROPOSAL_BYTES:
             return None
-        batch = self._batches.kept.get(body.block.action_root) or self._batches.keep(body.block, encode(body.batch))
+        batch = self._batches.served.get(body.block.action_root) or self._batches.serve(body.block, encode(body.batch))
         if len(batch.parts) > MAX_PARTS:
             return None
         offer = encode(ProposalOffer(body.proposal, body.block, len(batch.data), batch.parts))
@@ -77,19 +77,19 @@ class OfferExchange:
         asker = self.content.asker
         if asker.scores.is_banned(peer_id, BATCH, monotonic_ms()):
             raise HashMismatch("is by a peer whose batches were wrong", field="offer", value=peer_id)
-        batch = self._batches.kept.get(offer.block.action_root)
+        batch = self._batches.served.get(offer.block.action_root)
         if batch is not None:
             self.take(peer_id, encode_full_proposal(offer, batch.data))
             return
         # Others than those that offered the batch may have it as well, for gossip comes from further away.
         members = filter(self.admits, asker.network.connected())
-        fetch = self._batches.offer(peer_id, offer, members=members)
+        fetch = self._batches.add_offer(peer_id, offer, members=members)
         if fetch is not None:
             self._spawner.spawn(self._fetch(fetch, len(offer.parts)), name="fetch-batch")
 
     def decided(self, height: int) -> None:
         """Stops fetching for a height that is decided."""
-        self._batches.decided(height)
+        self._batches.note_decided(height)
 
     async def _fetch(self, fetch: BatchFetch, parts: int) -> None:
         root = fetch.block.action_root
@@ -121,14 +121,14 @@ class OfferExchange:
         except AgentWorldError as error:
             log.debug("nobody gives the batch %s: %s", root, error)
             count(outcome="refused")
-            self._batches.ended(fetch, None)
+            self._batches.finish_fetch(fetch, None)
             return
         count(outcome="fetched")
-        for proposal in self._batches.ended(fetch, batch):
+        for proposal in self._batches.finish_fetch(fetch, batch):
             self.take(giver, proposal)
 
     def _read(self, content_id: str) -> bytes | None:
-        batch = self._batches.kept.get(content_id)
+        batch = self._batches.served.get(content_id)
         if batch is None:
             return None
         self.metrics.count("agentworld_parts_total", len(batch.parts), outcome="served")

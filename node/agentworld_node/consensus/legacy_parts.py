@@ -79,7 +79,7 @@ class OlderNodes:
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
         question = question_of(GetPart, payload, world_id=self.world_id, limit=QUESTION_BYTES)
-        for batch in self.batches.kept.values():
+        for batch in self.batches.served.values():
             if question.part in batch.parts:
                 start = batch.parts.index(question.part) * PART_BYTES
                 self.metrics.count("agentworld_parts_total", outcome="served")

@@ -392,7 +392,7 @@ class SharedEvidence(SignedSet[Equivocation]):
         held, offender = self.ledger.evidence, offender_of(item)
         places = [slot_of(other.first) for other in storing if offender_of(other) == offender]
         room = len(places) < MAX_PROOFS_PER_VALIDATOR and len(storing) + len(held) < MAX_EVIDENCE
-        return room and slot_of(item.first) not in places and held.lacks(item)
+        return room and slot_of(item.first) not in places and held.would_add(item)
 
     def check(self, item: Equivocation, _peer_id: str) -> None:
         """Raises InvalidField or InvalidSignature unless it is a proof, StateMismatch while its epoch is not known."""

@@ -36,7 +36,7 @@ def offered(mark: int = 0, *, height: int = 1, proposer: str = "a") -> tuple[Pro
 
 
 def begin(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> BatchFetch:
-    fetch = batches.offer(peer_id, offer, members=("pa", "pb"))
+    fetch = batches.add_offer(peer_id, offer, members=("pa", "pb"))
     assert fetch is not None
     return fetch
 
@@ -60,10 +60,13 @@ class TestOffers:
         again = dataclasses.replace(offer, proposal=dataclasses.replace(offer.proposal, attempt=1))
         fetch = begin(batches, "pa", offer)
         fetch.lacking.update(("pb", "pc"))
-        assert batches.offer("pb", again, members=("pa", "pb", "pd")) is None
+        assert batches.add_offer("pb", again, members=("pa", "pb", "pd")) is None
         assert (list(fetch.offers), fetch.members, fetch.lacking) == (["pa", "pb"], ["pa", "pb", "pd"], {"pc"})
-        assert batches.ended(fetch, data) == [encode_full_proposal(offer, data), encode_full_proposal(again, data)]
-        assert batches.kept[offer.block.action_root].data == data
+        assert batches.finish_fetch(fetch, data) == [
+            encode_full_proposal(offer, data),
+            encode_full_proposal(again, data),
+        ]
+        assert batches.served[offer.block.action_root].data == data
 
 
 class TestBounds:
@@ -71,19 +74,19 @@ class TestBounds:
         batches = OfferedBatches()
         honest, data = offered(1000)
         mine = begin(batches, "pb", honest)
-        batches.offer("pa", honest, members=())
+        batches.add_offer("pa", honest, members=())
         flood = [begin(batches, "pa", offered(mark)[0]) for mark in range(20)]
-        given = [mark for mark, fetch in enumerate(flood) if batches.ended(fetch, offered(mark)[1])]
+        given = [mark for mark, fetch in enumerate(flood) if batches.finish_fetch(fetch, offered(mark)[1])]
         assert given == list(range(20))[-FETCHES_PER_PEER:]
-        assert batches.ended(mine, data) == [encode_full_proposal(honest, data)]
+        assert batches.finish_fetch(mine, data) == [encode_full_proposal(honest, data)]
 
     def test_of_each_proposer_the_newest_batches_are_served(self) -> None:
         batches = OfferedBatches()
         made = [offered(99, proposer="b"), *map(offered, range(5))]
         for offer, data in made:
-            batches.keep(offer.block, data)
+            batches.serve(offer.block, data)
         newest = made[-SERVED_PER_PROPOSER:]
-        assert list(batches.kept) == [offer.block.action_root for offer, _ in (made[0], *newest)]
+        assert list(batches.served) == [offer.block.action_root for offer, _ in (made[0], *newest)]
 
     def test_a_decided_height_is_fetched_no_more_and_served_until_the_next(self) -> None:
         batches = OfferedBatches()
@@ -91,13 +94,13 @@ class TestBounds:
         later, next_data = offered(5, height=2)
         now, then = begin(batches, "pb", offer), begin(batches, "pa", later)
         own, own_data = offered(6)
-        batches.keep(own.block, own_data)
-        batches.decided(1)
+        batches.serve(own.block, own_data)
+        batches.note_decided(1)
         assert not now.members, "nobody else is asked"
-        assert batches.ended(now, data) == []
-        assert len(batches.kept) == 1
-        assert batches.ended(then, next_data) == [encode_full_proposal(later, next_data)]
-        batches.decided(2)
-        assert len(batches.kept) == 1
-        batches.decided(3)
-        assert not batches.kept
+        assert batches.finish_fetch(now, data) == []
+        assert len(batches.served) == 1
+        assert batches.finish_fetch(then, next_data) == [encode_full_proposal(later, next_data)]
+        batches.note_decided(2)
+        assert len(batches.served) == 1
+        batches.note_decided(3)
+        assert not batches.served

@@ -54,7 +54,7 @@ class TestSet:
         held = EvidenceSet([proof()])
         assert held.add(proof()) is False
         other = dataclasses.replace(proof(), second=dataclasses.replace(proof().second, block_hash="c" * 64))
-        assert not held.lacks(other), "the place is proven already"
+        assert not held.would_add(other), "the place is proven already"
         for height in range(6, 20):
             held.add(proof(height=height))
         assert len(held) == MAX_PROOFS_PER_VALIDATOR
@@ -70,7 +70,7 @@ class TestSet:
         one, two = EvidenceSet([proof(), proof("v2")]), EvidenceSet([third])
         assert one.hash != two.hash, "one lacks what the other has"
         two.add(proof("v2"))
-        assert not any(one.lacks(item) for _, item in two.items())
+        assert not any(one.would_add(item) for _, item in two.items())
         assert one.hash == two.hash
 
     def test_enough_is_enough_whichever_proofs_they_are(self) -> None:

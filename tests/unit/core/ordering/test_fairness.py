@@ -81,7 +81,7 @@ def flood(mempool: Mempool, shape: str, count: int = 1200) -> None:
             case "many keys":
                 request(mempool, [act(f"f{number}")])
             case "many keys through a gateway":
-                request(mempool, [act(f"f{number}")], "gateway", client=1, passed_on=True)
+                request(mempool, [act(f"f{number}")], "gateway", client=1, forwarded=True)
     if shape == "one request":
         request(mempool, [act(f"f{number}") for number in range(count)])
 
@@ -89,7 +89,7 @@ def flood(mempool: Mempool, shape: str, count: int = 1200) -> None:
 CASES = [
     *[(shape, {"source": "y"}) for shape in ("ten keys", "one key", "one key, many addresses", "many keys")],
     *[(shape, {"source": "x"}) for shape in ("one key", "one request", "ten keys")],
-    ("many keys through a gateway", {"source": "gateway", "client": 2, "passed_on": True}),
+    ("many keys through a gateway", {"source": "gateway", "client": 2, "forwarded": True}),
 ]
 
 

@@ -191,7 +191,7 @@ class TestExchange:
         body = proposal("a", R(1, 0))
         assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES) is None
         assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is not None
-        for name, value in (("MAX_PARTS", 0), ("OFFER_BYTES", 100)):
+        for name, value in (("MAX_PARTS", 0), ("MAX_OFFER_BYTES", 100)):
             with monkeypatch.context() as patch:
                 patch.setattr(offers_module, name, value)
                 assert exchange.offer_of(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is None
