@@ -8,9 +8,9 @@ from agentworld_client.gateway import MAX_ANSWER_BYTES
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import DEFAULT_LIMIT
 from agentworld_core.consensus.compact_proposals import MAX_OFFER_BYTES
-from agentworld_core.ledger.block import CHUNK_LIMIT, MANIFEST_LIMIT
-from agentworld_core.ledger.chain import SEGMENT_LIMIT
+from agentworld_core.ledger.journal import SEGMENT_LIMIT
 from agentworld_core.ledger.preview import PREVIEW_BYTES
+from agentworld_core.ledger.snapshot import CHUNK_LIMIT, MANIFEST_LIMIT
 from agentworld_core.ordering import origins
 from agentworld_core.world.modules.state_records import MAX_RECEIPT_BYTES
 from agentworld_core.world.tree import MAX_NODE_BYTES

@@ -21,12 +21,14 @@ from agentworld_core.consensus.height import draft_proposal, draft_vote
 from agentworld_core.consensus.vote_reports import GetVotes, VoteReport
 from agentworld_core.hashing import EMPTY_HASH, content_id, digest
 from agentworld_core.ids import peer_id_of
-from agentworld_core.ledger.block import Execution, HeaderInput, StateChunk, block_hash_of, load_manifest, make_block
-from agentworld_core.ledger.chain import ChainState, Journal
+from agentworld_core.ledger.block import Execution, HeaderInput, block_hash_of, make_block
+from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.fork_state import FirstState
 from agentworld_core.ledger.genesis import chain_from_genesis
+from agentworld_core.ledger.journal import Journal
 from agentworld_core.ledger.omissions import Omission, Omissions
 from agentworld_core.ledger.preview import preview_of
+from agentworld_core.ledger.snapshot import StateChunk, load_manifest
 from agentworld_core.membership.checkpoints import RevocationCheckpoint
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
 from agentworld_core.membership.revocation import set_hash

@@ -31,9 +31,11 @@ from agentworld_core.ledger.audit_files import (
     directory_name,
     segment_name,
 )
-from agentworld_core.ledger.block import CHUNK_LIMIT, MANIFEST_LIMIT, block_hash_of, load_manifest
-from agentworld_core.ledger.chain import SEGMENT_LIMIT, ChainLinks, event_root_of, read_events
+from agentworld_core.ledger.block import block_hash_of
+from agentworld_core.ledger.chain import ChainLinks
 from agentworld_core.ledger.genesis import chain_from_snapshot, genesis_hash
+from agentworld_core.ledger.journal import SEGMENT_LIMIT, event_root_of, read_events
+from agentworld_core.ledger.snapshot import CHUNK_LIMIT, MANIFEST_LIMIT, load_manifest
 from agentworld_core.messages import GENESIS_LIMIT, BlockBundle, Directory, Genesis
 
 DOCUMENT_LIMIT = 4 * 1024 * 1024

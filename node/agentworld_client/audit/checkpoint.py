@@ -5,9 +5,9 @@ from __future__ import annotations
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ledger.block import load_manifest
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot, check_genesis
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import BlockBundle, Directory, Genesis
 
 

@@ -28,7 +28,8 @@ from agentworld_core.ledger.audit_files import (
     directory_name,
     segment_name,
 )
-from agentworld_core.ledger.block import Execution, block_hash_of, build_snapshot
+from agentworld_core.ledger.block import Execution, block_hash_of
+from agentworld_core.ledger.snapshot import build_snapshot
 from agentworld_core.messages import BlockBundle
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree

@@ -14,7 +14,8 @@ from agentworld_client.errors import VerificationFailed
 from agentworld_client.source import WorldSource
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotAvailable
-from agentworld_core.ledger.chain import ChainState, event_root_of, read_events, with_state
+from agentworld_core.ledger.chain import ChainState, with_state
+from agentworld_core.ledger.journal import event_root_of, read_events
 from agentworld_core.ledger.validate import check_links
 from agentworld_core.messages import BlockBundle, Genesis, WorldEvent
 from agentworld_core.world.kernel import replay_events

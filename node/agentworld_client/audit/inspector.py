@@ -20,9 +20,10 @@ from agentworld_client.source import WorldSource
 from agentworld_core.codec import decode, decode_value
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, MalformedEncoding, NotFound
 from agentworld_core.ids import check_hash, is_hash
-from agentworld_core.ledger.block import MANIFEST_LIMIT, block_hash_of, load_manifest
-from agentworld_core.ledger.chain import SEGMENT_LIMIT
+from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import genesis_hash, genesis_state
+from agentworld_core.ledger.journal import SEGMENT_LIMIT
+from agentworld_core.ledger.snapshot import MANIFEST_LIMIT, load_manifest
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, EventSegment, Genesis, ReceiptList, SnapshotManifest

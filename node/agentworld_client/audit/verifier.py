@@ -21,7 +21,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
 from agentworld_core.ledger.block import Execution, HeaderInput, execute
-from agentworld_core.ledger.chain import ChainLinks, ChainState, read_events
+from agentworld_core.ledger.chain import ChainLinks, ChainState
 from agentworld_core.ledger.difference import (
     Difference,
     action_positions,
@@ -32,6 +32,7 @@ from agentworld_core.ledger.difference import (
 )
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_hash
+from agentworld_core.ledger.journal import read_events
 from agentworld_core.ledger.validate import check_links, replay_bundle
 from agentworld_core.messages import (
     ActionBatch,

@@ -7,29 +7,17 @@ applies to the block that carries it. Governance uses a rekey to replace validat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable
 from dataclasses import field, fields, replace
 from functools import cached_property
 from typing import TypeVar
 
-from agentworld_core.codec import decode, decode_items, encode, estimate_decoded_bytes, message
 from agentworld_core.dataclass import dataclass
-from agentworld_core.errors import HashMismatch, InvalidField, NewerFormat, NotFound, StateMismatch
-from agentworld_core.hashing import content_id
+from agentworld_core.errors import InvalidField, NewerFormat, NotFound, StateMismatch
 from agentworld_core.ledger.errors import DirectoryPending
 from agentworld_core.membership.directory import check_next_directory, directory_hash, is_expired, usable_governance
 from agentworld_core.membership.parties import key_names
-from agentworld_core.messages import (
-    Directory,
-    DirectoryChange,
-    EventSegment,
-    JournalSegmentRef,
-    Parameters,
-    Receipt,
-    ReceiptList,
-    Round,
-    WorldEvent,
-)
+from agentworld_core.messages import Directory, DirectoryChange, Parameters, Round
 from agentworld_core.world.modules.governance import Governance
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION, DirectoryRecord, read_rules
@@ -253,110 +241,3 @@ def directories_from_state(tree: Tree, directories: Iterable[Directory]) -> tupl
     if not schedule or DirectoryRecord.read(tree, last_epoch + 1) is not None:
         raise StateMismatch(f"epoch {last_epoch + 1} is missing", field="directory", value=last_epoch)
     return tuple(schedule)
-
-
-# The journal of a block: its events, split into segments that are stored by content id.
-
-# Decoding a whole segment is faster than decoding each event, so we do that up to this estimated size in memory.
-# A full block of moves stays below it.
-MAX_DECODED_SEGMENT_BYTES = 24 * 1024 * 1024
-MAX_SEGMENTS = 4096
-"""The most journal segments that one block can refer to."""
-SEGMENT_LIMIT = 256 * 1024 * 1024
-
-
-@message(44, "journal")
-class Journal:
-    """The ordered list of a block's event segments. Its content id is the block's ``journal_ref``."""
-
-    segments: tuple[JournalSegmentRef, ...]  #: as in the block
-
-
-@dataclass(frozen=True, kw_only=True)
-class EncodedJournal:
-    """The events of a block, split into segments and ready to be stored.
-
-    ``journal_ref`` is the content id of the segment list, and ``event_root`` is the hash over all events. ``blobs`` has
-    the encoded segments and their list, by content id.
-    """
-
-    segments: tuple[JournalSegmentRef, ...]
-    journal_ref: str
-    event_root: str
-    blobs: dict[str, bytes]
-
-
-def segment_events(events: Sequence[WorldEvent], per_segment: int) -> EncodedJournal:
-    """Split the events of a block into encoded segments of ``per_segment`` events. The last one may be shorter.
-
-    The segments are made longer if there would otherwise be more than ``MAX_SEGMENTS``.
-    """
-    per_segment = max(per_segment, -(-len(events) // MAX_SEGMENTS))
-    refs: list[JournalSegmentRef] = []
-    blobs: dict[str, bytes] = {}
-    for start in range(0, len(events), per_segment):
-        group = events[start : start + per_segment]
-        data = encode(EventSegment(events=tuple(group)))
-        ref = JournalSegmentRef(group[0].event_id, group[-1].event_id, content_id(data), len(data))
-        refs.append(ref)
-        blobs[ref.content_hash] = data
-    index = encode(Journal(segments=tuple(refs)))
-    journal_ref = content_id(index)
-    blobs[journal_ref] = index
-    # A single segment holds all events, so both ids are the same.
-    event_root = refs[0].content_hash if len(refs) == 1 else event_root_of(events)
-    return EncodedJournal(segments=tuple(refs), journal_ref=journal_ref, event_root=event_root, blobs=blobs)
-
-
-def event_root_of(events: Sequence[WorldEvent]) -> str:
-    """Return the hash over all events of a block. It does not depend on how they are split into segments."""
-    return content_id(encode(EventSegment(events=tuple(events))))
-
-
-def receipts_blob(receipts: Sequence[Receipt]) -> tuple[str, bytes]:
-    """Encode the receipts of a block, and return their content id (the ``receipts_root``) and the encoded bytes."""
-    data = encode(ReceiptList(receipts=tuple(receipts)))
-    return content_id(data), data
-
-
-def read_events(segments: Sequence[JournalSegmentRef], fetch: Callable[[str], bytes]) -> tuple[WorldEvent, ...]:
-    """Fetch, verify and decode consecutive journal segments of one or more blocks, and return their events.
-
-    ``fetch`` returns a blob by content id. Raises HashMismatch if a segment has the wrong id or size, StateMismatch if
-    the event ids have a gap or differ from the references, and MalformedEncoding if the data is not a segment.
-    """
-    return tuple(iter_events(segments, fetch, save_memory=False))
-
-
-def iter_events(
-    segments: Sequence[JournalSegmentRef], fetch: Callable[[str], bytes], *, save_memory: bool = True
-) -> Iterator[WorldEvent]:
-    """Yield the events of consecutive journal segments, fetching and verifying each segment when it is reached.
-
-    This is the lazy form of ``read_events``, and raises the same errors. With ``save_memory``, a segment that would
-    take much memory as a whole is decoded event by event.
-    """
-    next_event_id = segments[0].from_event_id if segments else 0
-    for ref in segments:
-        data = fetch(ref.content_hash)
-        if content_id(data) != ref.content_hash or len(data) != ref.size_bytes:
-            raise HashMismatch("a journal segment is not what its ref says", field="segment", value=ref.content_hash)
-        events: Iterable[WorldEvent]
-        if save_memory and estimate_decoded_bytes(data) > MAX_DECODED_SEGMENT_BYTES:
-            events = decode_items(WorldEvent, data, container=EventSegment, limit=SEGMENT_LIMIT)
-        else:
-            events = decode(EventSegment, data, limit=SEGMENT_LIMIT).events
-        first_event_id = next_event_id
-        for event in events:
-            if event.event_id != next_event_id:
-                raise _wrong_events(first_event_id)
-            next_event_id += 1
-            yield event
-        if next_event_id == first_event_id or next_event_id - 1 != ref.to_event_id:
-            raise _wrong_events(first_event_id)
-        if first_event_id != ref.from_event_id:
-            raise StateMismatch("a journal segment begins elsewhere", field="from_event_id", value=ref.from_event_id)
-
-
-def _wrong_events(first_event_id: int) -> StateMismatch:
-    return StateMismatch("a journal segment does not hold the events of its ref", field="segment", value=first_event_id)

@@ -17,8 +17,8 @@ from typing import Annotated
 
 from agentworld_core.codec import U64, Hash, Id, KeyId, bytes_up_to, decode, encode, items_up_to, message
 from agentworld_core.errors import MalformedEncoding, StateMismatch, TooLarge
-from agentworld_core.ledger.block import StateChunk
 from agentworld_core.ledger.chain import ChainState
+from agentworld_core.ledger.snapshot import StateChunk
 from agentworld_core.messages import GENESIS_LIMIT, Genesis, split_modules
 from agentworld_core.signing import key_id_of
 from agentworld_core.world.modules.state_records import CapabilityRecord, EffectDue, EffectRecord

@@ -33,13 +33,13 @@ from agentworld_core.ledger.block import (
 from agentworld_core.ledger.chain import (
     ChainLinks,
     ChainState,
-    Journal,
     ScheduledDirectory,
     directory_change_of,
     plan_directory_change,
     with_rekey,
 )
 from agentworld_core.ledger.errors import ExecutionMismatch, format_field
+from agentworld_core.ledger.journal import Journal
 from agentworld_core.membership.directory import directory_hash, key_in_directory
 from agentworld_core.messages import (
     ActionBatch,

@@ -11,8 +11,9 @@ from agentworld_client.events import index_of
 from agentworld_core.blob_protocol import MAX_BLOB_BYTES
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ledger.block import Execution, load_manifest
-from agentworld_core.ledger.chain import receipts_blob
+from agentworld_core.ledger.block import Execution
+from agentworld_core.ledger.journal import receipts_blob
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import ActionBatch, BlockBundle, CommitCertificate, Receipt, ReceiptList, WorldBlock
 from agentworld_node.storage.world_file import BlockRow, DirectoryRow, Link, WorldFile
 

@@ -31,9 +31,10 @@ from agentworld_core.errors import (
     Unsupported,
 )
 from agentworld_core.ledger.block import Execution
-from agentworld_core.ledger.chain import ChainLinks, ChainState, iter_events, with_rekey, without_state
+from agentworld_core.ledger.chain import ChainLinks, ChainState, with_rekey, without_state
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.ledger.journal import iter_events
 from agentworld_core.ledger.validate import Verified, replay_bundle
 from agentworld_core.messages import (
     BlockBundle,

@@ -12,7 +12,7 @@ from typing import Any
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
-from agentworld_core.ledger.block import load_manifest
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import WorldBlock
 from agentworld_node.ledger.blocks import BEGUN_AT, FIRST, GENESIS, parts_of, read_block, receipts_of
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound

@@ -12,7 +12,7 @@ from agentworld_core.codec import decode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound
 from agentworld_core.ids import is_hash
-from agentworld_core.ledger.block import MANIFEST_LIMIT
+from agentworld_core.ledger.snapshot import MANIFEST_LIMIT
 from agentworld_core.messages import SnapshotManifest
 from agentworld_node.ledger.blocks import FIRST, parts_of, read_block, row_of
 from agentworld_node.ledger.data_dir import DataFolder, check_data_folder, read_world

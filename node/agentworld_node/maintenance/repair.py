@@ -20,8 +20,8 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, HashMismatch
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import build_snapshot
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.ledger.snapshot import build_snapshot
 from agentworld_core.messages import Directory, Genesis
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree

@@ -33,8 +33,9 @@ from agentworld_core.errors import (
     StateMismatch,
 )
 from agentworld_core.ids import protocol
-from agentworld_core.ledger.block import block_hash_of, load_manifest
-from agentworld_core.ledger.chain import iter_events
+from agentworld_core.ledger.block import block_hash_of
+from agentworld_core.ledger.journal import iter_events
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.ledger.validate import check_standalone
 from agentworld_core.messages import (
     BlockBundle,

@@ -15,8 +15,9 @@ from collections.abc import Iterable
 
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
-from agentworld_core.ledger.block import Fetch, block_hash_of, load_manifest, restore_snapshot
+from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.genesis import genesis_state
+from agentworld_core.ledger.snapshot import Fetch, load_manifest, restore_snapshot
 from agentworld_core.messages import WorldBlock, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.tree import Tree

@@ -21,9 +21,9 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound, StateMismatch
 from agentworld_core.hashing import content_id
 from agentworld_core.ids import protocol
-from agentworld_core.ledger.block import load_manifest
 from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.genesis import chain_from_snapshot
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.ledger.validate import check_links, check_standalone
 from agentworld_core.membership.directory import check_next_directory
 from agentworld_core.messages import BlockBundle, Directory, GetBlocks, WorldBlock

@@ -19,7 +19,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.blob_protocol import QUESTION_BYTES, Contents, GetContents
 from agentworld_core.codec import decode, encode
-from agentworld_core.ledger.block import load_manifest
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import BlockBundle
 from agentworld_node.network.tls import NetworkConfig, TlsNetwork
 from agentworld_node.sync.blobs import GET_CONTENT

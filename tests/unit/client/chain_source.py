@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from agentworld_client.source import Tip
 from agentworld_core.errors import NotFound
 from agentworld_core.ledger.block import block_hash_of, execute
-from agentworld_core.ledger.chain import receipts_blob, segment_events
+from agentworld_core.ledger.journal import receipts_blob, segment_events
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Genesis, Receipt, WorldEvent
 from tests.unit.core.ledger.chains import PARAMETERS, Chain, header, make_batch, make_certificate, resign

@@ -21,8 +21,8 @@ from agentworld_core import native
 from agentworld_core.codec import decode, decode_value, encode, encode_value, schema_number
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import load_manifest, restore_snapshot
-from agentworld_core.ledger.chain import read_events
+from agentworld_core.ledger.journal import read_events
+from agentworld_core.ledger.snapshot import load_manifest, restore_snapshot
 from agentworld_core.messages import ActionEnvelope, EventSegment, JournalSegmentRef, StateChunkRef
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.actions import make_action, parse_payload

@@ -20,8 +20,10 @@ from agentworld_client.events import index_of
 from agentworld_client.json_format import events_document
 from agentworld_core import native
 from agentworld_core.codec import decode, encode
-from agentworld_core.ledger.block import block_hash_of, build_snapshot, restore_snapshot
-from agentworld_core.ledger.chain import governance_of, read_events
+from agentworld_core.ledger.block import block_hash_of
+from agentworld_core.ledger.chain import governance_of
+from agentworld_core.ledger.journal import read_events
+from agentworld_core.ledger.snapshot import build_snapshot, restore_snapshot
 from agentworld_core.ledger.validate import replay_bundle
 from agentworld_core.messages import BlockBundle, Receipt
 from agentworld_core.signing import key_id_of

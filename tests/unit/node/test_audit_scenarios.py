@@ -11,8 +11,8 @@ from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.source import WorldSource
-from agentworld_core.ledger.block import load_manifest
 from agentworld_core.ledger.genesis import genesis_hash
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_node.ledger.offline import FolderSource
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld, RunningNode

@@ -11,7 +11,7 @@ import pytest
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
 from agentworld_core.codec import encode
-from agentworld_core.ledger import block
+from agentworld_core.ledger import snapshot as snapshot_module
 from agentworld_core.world.tree import Tree
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.maintenance.check import check
@@ -121,7 +121,7 @@ async def test_it_is_whole_again_after_it_has_lost_all_of_its_blobs(alone: Memor
 async def test_a_chunk_that_it_has_lost_is_fetched_again_for_the_next_snapshot(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(block, "CHUNK_BYTES", 256)  # so that two snapshots share some
+    monkeypatch.setattr(snapshot_module, "CHUNK_BYTES", 256)  # so that two snapshots share some
     await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
     ledger = store.node.ledger
@@ -133,7 +133,7 @@ async def test_a_chunk_that_it_has_lost_is_fetched_again_for_the_next_snapshot(
     await grow(alone, "v0", 3)
     await eventually(lambda: snapshots() == [3])
     reference = ledger.bundle(3).block.snapshot_ref
-    chunks = [chunk.content_hash for chunk in block.load_manifest(reference, ledger.blob).chunks]
+    chunks = [chunk.content_hash for chunk in snapshot_module.load_manifest(reference, ledger.blob).chunks]
     assert len(chunks) > 1
     for chunk in chunks:
         ledger._world.delete([chunk])

@@ -10,9 +10,10 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField, NewerFormat, NotFound, StateMismatch
 from agentworld_core.hashing import content_id
 from agentworld_core.ledger.block import HeaderInput, action_root_of, block_hash_of, execute
-from agentworld_core.ledger.chain import Journal, directories_from_state, event_root_of, read_events
+from agentworld_core.ledger.chain import directories_from_state
 from agentworld_core.ledger.errors import DirectoryPending
 from agentworld_core.ledger.genesis import chain_from_genesis, genesis_state
+from agentworld_core.ledger.journal import Journal, event_root_of, read_events
 from agentworld_core.membership.directory import DirectoryChanges, directory_hash
 from agentworld_core.messages import Directory, DirectoryChange, ReceiptList, SnapshotManifest
 from agentworld_core.world.kernel import replay_events

@@ -14,11 +14,13 @@ import pytest
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import StateChunk, action_root_of
-from agentworld_core.ledger.chain import ChainState, Journal, event_root_of, read_events, receipts_blob, segment_events
+from agentworld_core.ledger.block import action_root_of
+from agentworld_core.ledger.chain import ChainState
 from agentworld_core.ledger.difference import Difference, compare_events, compare_receipts, earlier_difference
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_snapshot
+from agentworld_core.ledger.journal import Journal, event_root_of, read_events, receipts_blob, segment_events
+from agentworld_core.ledger.snapshot import StateChunk
 from agentworld_core.ledger.validate import check_links, replay_bundle
 from agentworld_core.membership.directory import DirectoryChanges, revoked_key
 from agentworld_core.messages import (

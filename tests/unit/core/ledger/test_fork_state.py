@@ -12,9 +12,9 @@ import pytest
 from agentworld_core.codec import Value, decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import StateChunk
 from agentworld_core.ledger.fork_state import MAX_STATE_BYTES, FirstState, embedded_state, export_fork_state
 from agentworld_core.ledger.genesis import chain_from_genesis, check_genesis, genesis_hash, genesis_state
+from agentworld_core.ledger.snapshot import StateChunk
 from agentworld_core.ledger.solo import solo_block, solo_genesis
 from agentworld_core.messages import ActionEnvelope, Genesis, GenesisModule, genesis_module, pieces_of, split_modules
 from agentworld_core.signing import add_signature

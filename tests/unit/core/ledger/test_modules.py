@@ -9,8 +9,9 @@ import pytest
 from agentworld_core.codec import decode_value
 from agentworld_core.hashing import digest
 from agentworld_core.ledger.block import block_hash_of
-from agentworld_core.ledger.chain import MAX_SEGMENTS, governance_of, read_events, segment_events
+from agentworld_core.ledger.chain import governance_of
 from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot
+from agentworld_core.ledger.journal import MAX_SEGMENTS, read_events, segment_events
 from agentworld_core.messages import RevokedKey, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.sandbox import SandboxMissing

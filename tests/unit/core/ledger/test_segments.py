@@ -7,7 +7,7 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, StateMismatch
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.chain import Journal, event_root_of, read_events, segment_events
+from agentworld_core.ledger.journal import Journal, event_root_of, read_events, segment_events
 from agentworld_core.messages import EventSegment, JournalSegmentRef, WorldEvent
 
 

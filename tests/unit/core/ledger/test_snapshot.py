@@ -8,7 +8,7 @@ import pytest
 from agentworld_core.codec import encode
 from agentworld_core.errors import HashMismatch, MalformedEncoding, StateMismatch
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import CHUNK_BYTES, StateChunk, build_snapshot, load_manifest, restore_snapshot
+from agentworld_core.ledger.snapshot import CHUNK_BYTES, StateChunk, build_snapshot, load_manifest, restore_snapshot
 from agentworld_core.messages import StateChunkRef
 from agentworld_core.world.tree import Tree
 from tests.effort import few_of

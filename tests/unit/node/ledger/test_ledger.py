@@ -20,9 +20,10 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import LockedValue
 from agentworld_core.errors import AgentWorldError, InvalidField, NotFound, StateMismatch, Unauthorized
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import HeaderInput, execute, load_manifest
+from agentworld_core.ledger.block import HeaderInput, execute
 from agentworld_core.ledger.errors import ExecutionMismatch
 from agentworld_core.ledger.genesis import chain_from_genesis
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import PREVOTE, Blocks, Round
 from agentworld_core.world.tree import StateProof, verify_proof

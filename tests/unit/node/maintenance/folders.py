@@ -8,8 +8,8 @@ from pathlib import Path
 
 from agentworld_core.codec import encode
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import load_manifest
 from agentworld_core.ledger.genesis import chain_from_snapshot
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_node.ledger.ledger import Ledger

@@ -12,7 +12,7 @@ from agentworld_core.blob_protocol import Contents
 from agentworld_core.codec import encode
 from agentworld_core.errors import Busy
 from agentworld_core.hashing import content_id
-from agentworld_core.ledger.block import load_manifest
+from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import Directory
 from agentworld_core.signing import add_signature

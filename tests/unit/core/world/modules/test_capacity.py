@@ -10,7 +10,7 @@ import pytest
 
 from agentworld_client.description import description_of
 from agentworld_core.errors import InvalidField, Unsupported
-from agentworld_core.ledger.block import build_snapshot, restore_snapshot
+from agentworld_core.ledger.snapshot import build_snapshot, restore_snapshot
 from agentworld_core.world.actions import ActorCache, check_admission
 from agentworld_core.world.kernel import replay_events, step
 from agentworld_core.world.modules import capacity
