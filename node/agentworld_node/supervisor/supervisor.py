@@ -114,7 +114,7 @@ class Supervisor:
 
     async def run(
         self,
-        input_text: Sequence[Given],
+        given: Sequence[Given],
         *,
         config_maps: Sequence[ConfigMap] = (),
         ready: Callable[[Applied], None] = lambda _applied: None,
@@ -133,7 +133,7 @@ class Supervisor:
         try:
             # The record of a supervisor that was killed names an address where nothing answers.
             remove_record(self._home.folder)
-            self._declared, outcomes = self._merge(input_text)
+            self._declared, outcomes = self._merge(given)
             modules = self._first_modules(self._declared, config_maps)
             fleet = self._new_fleet(self._declared)
             for node_id in await fleet.end_leftovers():
@@ -157,7 +157,7 @@ class Supervisor:
             )
             if share is not None:
                 await self.share(share)
-            ready(Applied(outcomes, self._notices(self._declared, input_text)))
+            ready(Applied(outcomes, self._notices(self._declared, given)))
             await self._run_world(driver, fleet, control)
         finally:
             await control.stop()
