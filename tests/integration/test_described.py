@@ -26,7 +26,7 @@ from tests.system_packages import provide
 __all__ = ["package", "project"]  # fixtures
 AGENTWORLD = (sys.executable, "-m", "agentworld_node")
 MAIN = "import sys; sys.argv[0] = 'agentworld'; from agentworld_node.cli import main; main()"
-PATIENT = "from agentworld_node.cli import completion; completion._SECONDS = 60"  # on a busy machine
+PATIENT = "from agentworld_node.cli import completion; completion._TIMEOUT_SECONDS = 60"  # on a busy machine
 
 
 @contextlib.asynccontextmanager

@@ -33,7 +33,7 @@ from agentworld_node.supervisor.restore import Plan, manifests_of, plan, restore
 from agentworld_node.util.input_files import read_file
 
 _CREDENTIAL_VARIABLES = {"accessKeyId": "AWS_ACCESS_KEY_ID", "secretAccessKey": "AWS_SECRET_ACCESS_KEY"}
-_SECRET_REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey with -f"
+_CREDENTIALS_REMEDY = "give the manifest of a Secret with accessKeyId and secretAccessKey with -f"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,7 +53,7 @@ class RestoreJob:
         Secrets that the user gave replace generated Secrets of the same name.
         """
         if self.store_spec.secret_ref is None:
-            raise InvalidField("has no key for the cluster", field="--file", remedy=_SECRET_REMEDY)
+            raise InvalidField("has no key for the cluster", field="--file", remedy=_CREDENTIALS_REMEDY)
         with progress_bar("verifying") as advance:
             generated = await manifests_of(
                 self.source,
@@ -218,5 +218,7 @@ def _find_credentials(documents: Sequence[tuple[str, object]]) -> tuple[str, dic
     if all(from_environment.values()) and not os.environ.get("AWS_SESSION_TOKEN"):
         return "", from_environment
     raise InvalidField(
-        "has no key", field="--file", remedy=f"{_SECRET_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}"
+        "has no key",
+        field="--file",
+        remedy=f"{_CREDENTIALS_REMEDY}, or set {' and '.join(_CREDENTIAL_VARIABLES.values())}",
     )

@@ -89,7 +89,8 @@ def _describe_next_step(draft: Draft, path: Path, state: str) -> str:
         gossip_note = (
             "while the world has its quorum the nodes carry it to all parties, whose status says how to sign it"
         )
-        return f"signatures that are missing: {missing}\n{gossip_note if state == 'offered' or is_in_world_dir else next_command}"
+        advice = gossip_note if state == "offered" or is_in_world_dir else next_command
+        return f"signatures that are missing: {missing}\n{advice}"
     if missing:
         return f"signatures that are missing: {missing}\nnext: agentworld governance sign {file} --key KEY"
     if is_in_world_dir:

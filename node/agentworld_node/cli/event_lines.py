@@ -20,7 +20,7 @@ _PROBLEM_COLORS = {"action.rejected": "yellow", "module.call_failed": "red", "ef
 
 def styled_event(event: Mapping[str, Any]) -> Text:
     """Return an event as a line of rich text, which is red for a rule failure and yellow for other problems."""
-    return Text(sentence(event), style="red" if is_failure(event) else _PROBLEM_COLORS.get(event["kind"], ""))
+    return Text(event_line(event), style="red" if is_failure(event) else _PROBLEM_COLORS.get(event["kind"], ""))
 
 
 def is_failure(event: Mapping[str, Any]) -> bool:
@@ -36,12 +36,12 @@ def problem_key(event: Mapping[str, Any]) -> str | None:
     """
     if event["kind"] not in _PROBLEM_COLORS:
         return None
-    text = sentence({**event, "payload": {**event["payload"], "actor_id": ""}})
+    text = event_line({**event, "payload": {**event["payload"], "actor_id": ""}})
     # Each agent usually has a row of its own, so one mistake would otherwise be shown once for every agent.
     return text.partition("last row read: ")[0]
 
 
-def sentence(event: Mapping[str, Any]) -> str:
+def event_line(event: Mapping[str, Any]) -> str:
     """Format an event as one line: a sentence if its kind has a template, and otherwise the kind and the payload."""
     text = format_event(event["kind"], event["payload"], _field_text)
     # Remove the colon before an empty reason. Escape line breaks, so that a message cannot imitate the next event.

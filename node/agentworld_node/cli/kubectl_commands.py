@@ -282,7 +282,8 @@ async def restore(
         "apply", "--server-side", "--filename=-", input_text=json.dumps({**_LIST, "items": manifests})
     )
     watch_command = kubectl.format_command(f"get aw {name} --watch")
-    message = f"{name} goes on from its bucket; {missing_operator_warning(kubectl) or f'`{watch_command}` shows when it is ready'}"
+    advice = missing_operator_warning(kubectl) or f"`{watch_command}` shows when it is ready"
+    message = f"{name} goes on from its bucket; {advice}"
     return Answer({"world": name, "applied": applied.splitlines()}, lambda: print_line(message))
 
 

@@ -202,7 +202,8 @@ def _print_comparison(comparison: Comparison, names: tuple[str, str], outcome: d
         (f"executed: {name}", _describe_verdict(verdict))
         for name, verdict in zip(("one", "the other"), divergence.verdicts, strict=False)
     ]
-    title = f"They part at height {divergence.height} (found by comparing {comparison.probes} of {comparison.compared} heights)"
+    search_note = f"found by comparing {comparison.probes} of {comparison.compared} heights"
+    title = f"They part at height {divergence.height} ({search_note})"
     print_pairs(title, pairs)
     _print_outcome(outcome, ("one", "the other"))
 

@@ -102,7 +102,8 @@ def _describe_lease(lease: Mapping[str, Any] | None) -> str:
     if lease["holder"] is None:
         return f"nobody for {_format_seconds(lease['unchanged_ms'])} (term {lease['term']}){store_note}"
     remaining = f"{_format_seconds(lease['expires_in_ms'])} left unless renewed"
-    return f"{lease['holder']} (term {lease['term']}) for {_format_seconds(lease['unchanged_ms'])}, {remaining}{store_note}"
+    duration = _format_seconds(lease["unchanged_ms"])
+    return f"{lease['holder']} (term {lease['term']}) for {duration}, {remaining}{store_note}"
 
 
 def _format_tally(weight: int, missing: list[str]) -> str:

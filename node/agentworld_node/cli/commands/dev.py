@@ -272,8 +272,11 @@ async def _run_dev_world(
         supervisor.stop()
         await supervisor_task
         resume_command = shlex.join(["agentworld", "dev", *map(str, files), *options])
-        message = f"the world {name} has stopped; go on where it was: {resume_command}\nkeep it running: agentworld up --detach"
-        _print_message(output, {"world": name, "stopped": True}, f"{message} {world_arguments(world_dir)}")
+        message = (
+            f"the world {name} has stopped; go on where it was: {resume_command}\n"
+            f"keep it running: agentworld up --detach {world_arguments(world_dir)}"
+        )
+        _print_message(output, {"world": name, "stopped": True}, message)
 
 
 @contextlib.asynccontextmanager

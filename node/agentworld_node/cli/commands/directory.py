@@ -70,18 +70,18 @@ async def history(
 
 @command(directory_app)
 async def diff(
-    one: Epoch,
-    other: Epoch,
+    first: Epoch,
+    second: Epoch,
     genesis_hash: GenesisHash = None,
     source: SourceOption = None,
     gateway: Gateway = DEFAULT_GATEWAY,
 ) -> Answer:
     """Show how the membership directory differs between two epochs."""
     chain, _ = await _verify_chain(source or gateway, genesis_hash)
-    differences = diff_directories(_find_epoch(chain, one).directory, _find_epoch(chain, other).directory)
+    differences = diff_directories(_find_epoch(chain, first).directory, _find_epoch(chain, second).directory)
     rows = [list(item.values()) for item in differences]
     return Answer(
-        differences, lambda: print_rows(["What", f"Epoch {one}", f"Epoch {other}"], rows, empty="nothing differs")
+        differences, lambda: print_rows(["What", f"Epoch {first}", f"Epoch {second}"], rows, empty="nothing differs")
     )
 
 
@@ -105,9 +105,8 @@ async def verify(
         f"governance signed every directory from the genesis to epoch {scheduled.directory.epoch}",
     ]
     if report.signers:
-        proof.append(
-            f"a quorum signed each block from {report.from_height} to {verified_height}; this one: {', '.join(report.signers)}"
-        )
+        signers = ", ".join(report.signers)
+        proof.append(f"a quorum signed each block from {report.from_height} to {verified_height}; this one: {signers}")
     if report.from_height > 1:
         proof.append(f"a quorum signed the state after block {report.from_height - 1}, which names the epochs before")
 

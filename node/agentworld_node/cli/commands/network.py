@@ -94,7 +94,7 @@ async def doctor(node: Node = None, gateway: Gateway = DEFAULT_GATEWAY) -> Answe
     """
     async with await _create_client(node, gateway) as client:
         status, peer_report = NodeStatus.from_json(await client.status()), await client.peers()
-    problems = list(findings(status, peer_report))
+    problems = list(find_problems(status, peer_report))
 
     def show() -> None:
         for finding in problems:
@@ -115,7 +115,7 @@ class Finding:
     remedy: str
 
 
-def findings(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterator[Finding]:
+def find_problems(status: NodeStatus, peer_report: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield the network problems that a node's status and peer report reveal, most severe first."""
     peers = peer_report["peers"]
     connected = [peer for peer in peers if peer["connected"]]

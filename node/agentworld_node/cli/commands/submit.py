@@ -136,8 +136,8 @@ async def _send(client: GatewayClient, actions: list[ActionEnvelope], *, wait: b
         error.message += f"; {_retry_advice(actions)}"
         raise
     except asyncio.CancelledError:  # Ctrl-C
-        says = "the actions may be committed all the same"
-        print_error(TimedOut(says, remedy=_retry_advice(actions)), output)
+        message = "the actions may be committed all the same"
+        print_error(TimedOut(message, remedy=_retry_advice(actions)), output)
         raise
     if output is Output.json:
         for receipt in receipts:

@@ -82,10 +82,10 @@ def test_a_node_starts_without_the_parser_where_only_its_configuration_is_named(
 
 LARGE_AND_SMALL = """
 import os
-from agentworld_node.cli.foreground import give_memory_back
+from agentworld_node.cli.foreground import tune_malloc
 from tests.bench.processes import memory_mib
 
-give_memory_back()
+tune_malloc()
 before = memory_mib(os.getpid(), "RssAnon")
 first = bytearray(b"1") * 2**23
 del first

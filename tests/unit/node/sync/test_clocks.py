@@ -14,7 +14,7 @@ from agentworld_client.status import MemberSeen, NodeStatus
 from agentworld_client.submit import Agent
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.errors import NotAvailable, TimedOut
-from agentworld_node.cli.commands.network import findings
+from agentworld_node.cli.commands.network import find_problems
 from agentworld_node.cli.commands.submit import _send
 from agentworld_node.cli.formats import Output
 from agentworld_node.sync import clocks
@@ -71,7 +71,7 @@ async def report_offset(world: MemoryWorld, names: tuple[str, ...], offset_ms: i
 async def diagnose(world: MemoryWorld) -> list[str]:
     async with world.nodes["v0"].client() as client:
         status, peers = NodeStatus.from_json(await client.status()), await client.peers()
-    return [finding.cause for finding in findings(status, peers)]
+    return [finding.cause for finding in find_problems(status, peers)]
 
 
 async def register(world: MemoryWorld, name: str, *, offset_ms: int = 0) -> str:

@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.event_text import HIDDEN_KINDS, SENTENCES
 from agentworld_core.world.events import EVENT_KINDS
-from agentworld_node.cli.event_lines import _PROBLEM_COLORS, sentence
+from agentworld_node.cli.event_lines import _PROBLEM_COLORS, event_line
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ from agentworld_node.cli.event_lines import _PROBLEM_COLORS, sentence
     ],
 )
 def test_events_are_told_in_words_or_as_they_are(kind: str, payload: Any, says: str) -> None:
-    assert sentence({"kind": kind, "payload": payload}) == says
+    assert event_line({"kind": kind, "payload": payload}) == says
 
 
 @pytest.mark.slow

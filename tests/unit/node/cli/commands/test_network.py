@@ -8,7 +8,7 @@ import pytest
 
 from agentworld_client.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER, ProgressVerdict
-from agentworld_node.cli.commands.network import findings
+from agentworld_node.cli.commands.network import find_problems
 
 WELL = NodeStatus(node_id="v0", sync_state="in_sync")
 BEHIND = NodeStatus(node_id="v0", sync_state="lagging", sync_reason="90 blocks behind")
@@ -59,6 +59,6 @@ BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}
     ],
 )
 def test_each_trouble_is_told_once(status: NodeStatus, found: dict[str, Any], causes: list[str]) -> None:
-    told = list(findings(status, found))
+    told = list(find_problems(status, found))
     assert [finding.cause for finding in told] == causes
     assert all(finding.remedy for finding in told)
