@@ -1,4 +1,4 @@
-"""Chain of a world in this program: real signed blocks of a single validator, kept in memory."""
+"""The blockchain of an in-process world: real signed blocks from a single validator, kept in memory."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.sandbox import Sandbox
 from agentworld_core.world.tree import Tree
 
-_ENVELOPE_BYTES = 512  # more than an action has besides its payload
+_ENVELOPE_BYTES = 512  # an upper bound for the size of an action without its payload
 
 
 class MemoryChain:
-    """The blocks of a world, each with its events and receipts, and the state after them."""
+    """Produces and stores the blocks of an in-process world, with their events, their receipts and the current
+    state.
+    """
 
     def __init__(self, genesis: Genesis, signer: Signer, sandbox: Sandbox | None, *, reporter: Reporter | None = None):
         self.genesis = genesis
@@ -36,14 +38,15 @@ class MemoryChain:
         self._replayed: tuple[int, Tree] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        # A task that waits for the next block waits for that of the original, not of the copy.
+        # Tasks that wait for the next block belong to the original chain, so a copy starts without them.
         return {**vars(self), "_followers": [], "_replayed": None}
 
     def state_at(self, height: int | None) -> Tree:
-        """Return the state after a block; None is the newest one, and 0 is the genesis.
+        """Return the state after the block at ``height``. None means the newest block, and 0 means the genesis.
 
         Keeping the state of every block would cost memory in all runs, so earlier states are rebuilt from the events.
-        The last result is kept, so reading heights in ascending order replays each block only once.
+        The last result is cached, so reading heights in ascending order replays each block only once. Raises
+        InvalidField for a height that does not exist.
         """
         if height is None or height == self.state.height:
             return self.state.tree
@@ -58,7 +61,10 @@ class MemoryChain:
         return tree
 
     def refusal(self, action: ActionEnvelope, registering: Collection[str] = ()) -> AgentWorldError | None:
-        """Returns why a gateway would refuse an action at once; ``registering`` are agents whose registration waits."""
+        """Return the error with which a gateway would reject an action immediately, or None if it would accept it.
+
+        ``registering`` lists the agents whose registration is still waiting for a block.
+        """
         try:
             check_admission(ActorCache(self.state.tree), action, register_pending=action.actor_id in registering)
         except AgentWorldError as error:
@@ -73,8 +79,8 @@ class MemoryChain:
         for action in actions:
             if action.world_id != self.state.world_id:
                 raise WrongWorld("the action is of another world", field="world_id", value=action.world_id)
-        # The estimate lasts for one step only. Otherwise a world that was opened from an archive would split its next
-        # step differently from the original.
+        # The size estimate lasts for one step only. Otherwise a world that was opened from an archive would split its
+        # next step differently from the original.
         sizer, first_block = BlockSizer(), len(self.blocks)
         execution = self._next(actions, time_ms, sizer)
         receipts, undelivered = execution.receipts, execution.undelivered
@@ -90,14 +96,15 @@ class MemoryChain:
         return receipts
 
     async def grown(self) -> None:
-        """Returns after the next block."""
+        """Wait until the next block is committed."""
         follower = asyncio.get_running_loop().create_future()
         self._followers.append(follower)
         await follower
 
     def _next(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> Execution:
+        """Commit one block with as many of the actions as fit, and wake the tasks that wait for it."""
         header = solo_header(self.state, self._signer, time_ms=time_ms)
-        # No clock is passed, so the blocks of a world in a program never depend on the speed of the machine.
+        # No clock is passed, so the blocks of an in-process world never depend on the speed of the machine.
         assembly = assemble_block(self.state, actions[: self._fitting(actions)][: sizer.limit], header, self._signer)
         sizer.record(assembly, waiting=len(actions))
         if assembly.failures:
@@ -112,7 +119,7 @@ class MemoryChain:
         return execution
 
     def _fitting(self, actions: Sequence[ActionEnvelope]) -> int:
-        """Returns how many of the actions one block may hold."""
+        """Return how many of the first actions fit within a block's limits on count and size."""
         parameters, size = self.state.parameters, 0
         for count, action in enumerate(actions):
             size += len(action.payload_cbor) + _ENVELOPE_BYTES

@@ -15,7 +15,7 @@ from agentworld_core.world.modules.parsing import kind_matches
 
 
 class EventKinds:
-    """Checks the kinds that a program asks for against the events that its world can have."""
+    """Checks the event kinds that a program queries against the kinds that its world can emit."""
 
     def __init__(self, chain: MemoryChain):
         self._chain = chain
@@ -35,7 +35,7 @@ class EventKinds:
             self._chain.reporter.report_unknown_name(f"no module emits the event {kind}; {hint}")
 
     def _find_alternatives(self, kind: str) -> set[str] | None:
-        """Return all kinds that the world can have, or None if ``kind`` may be one of them."""
+        """Return all known event kinds if ``kind`` cannot occur in this world, or None if it may occur."""
         if any(kind_matches(kind, name) for name in EVENT_KINDS):
             return None
         known = set(EVENT_KINDS)

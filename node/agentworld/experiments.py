@@ -1,4 +1,4 @@
-"""Many runs of an experiment, each with other parameters and another seed."""
+"""Parameter sweeps: run a model for each combination of parameters and seeds, optionally in parallel."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from agentworld_client.util.columns import RowParts, merge_columns
 __all__ = ["Model", "batch_run"]
 
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
-"""Makes one run with a ``seed`` and its parameters, and returns a row of results, or several."""
+"""A function that performs one run. It takes ``seed`` and the parameters, and returns one or more rows of results."""
 _Result = tuple[list[dict[str, Any]], list[Warning]]
 _BROKEN = """a process has ended before its run. Each one imports the model, so
 - in a notebook, write the model into a file, such as model.py, and import it from there;
@@ -32,19 +32,26 @@ def batch_run(
     number_processes: int = 1,
     executor: Executor | None = None,
 ) -> list[dict[str, Any]]:
-    """Returns the results of all runs as rows for ``pandas.DataFrame``, each with its seed and parameters.
+    """Run a model for every combination of parameters, and return the results as rows for ``pandas.DataFrame``.
 
-    A parameter that is a list, tuple, set or range has each of its values in turn. All combinations are run, each with
-    the seeds from 0 to ``iterations`` - 1. If a result has the name of a parameter, or ``seed``, but a different value,
-    the hidden column is added with the prefix ``run_``. A parameter named ``seed`` replaces those seeds, so that
-    ``iterations`` repeats each run with the same one. The warnings of worlds, such as RuleFailedWarning, are issued in
-    the calling process, each with the first run that had it.
+    ``model`` is called with ``seed`` and the parameters as keyword arguments, and returns a dict or several dicts. For
+    example::
 
-    Several processes import the model. So it must be a function of a file, which a notebook is not, and a script calls
-    this below ``if __name__ == "__main__":``. Otherwise BrokenProcessPool says so.
+        rows = batch_run(season, {"fish": [10, 20, 40]}, iterations=5, number_processes=4)
 
-    An ``executor`` makes the runs instead, such as that of a cluster, and stays open. The rows are the same, in the
-    same order. The error of the first run that fails is raised, with a note that says which it was.
+    - ``parameters``: a list, tuple, set or range is swept, and any other value is passed to every run.
+    - ``iterations``: each combination runs with the seeds 0 to ``iterations - 1``. A parameter named ``seed`` replaces
+      these seeds, so each iteration then repeats the same run.
+    - ``number_processes``: the number of worker processes. Each one imports the model, so define it in a file and not
+      in a notebook, and call ``batch_run`` under ``if __name__ == "__main__":``. Otherwise BrokenProcessPool is raised.
+    - ``executor``: an executor to use instead, such as that of a cluster. It is not shut down. The rows and their order
+      are the same.
+
+    Each row includes its run's seed and parameters. If a result has the same name as one of these but a different
+    value, the hidden column is added with the prefix ``run_``.
+
+    Warnings of worlds, such as RuleFailedWarning, are issued in the calling process, each with the first run that had
+    it. The error of the first failed run is raised with a note that identifies the run.
     """
     if executor is not None and number_processes != 1:
         raise ValueError("an executor has its own number of processes: leave number_processes out")
@@ -63,7 +70,7 @@ def batch_run(
         return _spread(executor, model, runs)
     if number_processes == 1:
         return _combine(runs, (_run(model, run) for run in runs))
-    # A fresh interpreter each, because this one may have threads.
+    # Spawn fresh interpreters, because forking is unsafe if this process has threads.
     with ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")) as pool:
         try:
             return _spread(pool, model, runs)
@@ -72,7 +79,8 @@ def batch_run(
 
 
 def _spread(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    # As one function without arguments: Dask would take lists and tuples among them for something to compute.
+    """Submit all runs to an executor and return their rows. Pending runs are canceled if one fails."""
+    # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
     waiting = [executor.submit(functools.partial(_run, model, run)) for run in runs]
     try:
         return _combine(runs, (future.result() for future in waiting))
@@ -82,7 +90,7 @@ def _spread(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> lis
 
 
 def _run(model: Model, run: dict[str, Any]) -> _Result:
-    """Run the model once. Warnings are returned, because nobody reads the standard error of a worker."""
+    """Run the model once, and return its rows and warnings. A warning printed in a worker could go unnoticed."""
     with collect_warnings() as warnings:
         try:
             result = model(**run)

@@ -1,7 +1,7 @@
 """Report the failed rules of an in-process world.
 
-A node only records a failure as an event. In a program nobody watches the events, so a model whose rules fail at every
-beat would still produce plausible results.
+A node only records a failure as an event. A test or an experiment rarely checks for these events, so a model whose
+rules fail at every beat would still produce plausible results.
 """
 
 from __future__ import annotations
@@ -76,11 +76,13 @@ class Reporter:
         self.report_doubt(message)
 
     def report_doubt(self, message: str) -> None:
-        """Warn about something that may be intended, and is therefore no error even in a strict world."""
+        """Warn about something that may be intended, and is therefore not an error even in a strict world."""
         warn(UserWarning(message), self._registry)
 
     def _describe(self, failures: Sequence[RuleFailure]) -> str:
-        """Describe the first failure at each place; a thousand agents may hit one line, each with a different key."""
+        """Describe the first failure at each source line. A thousand agents may hit one line, each with a different
+        key.
+        """
         places: dict[tuple[str, ...], RuleFailure] = {}
         for failure in failures:
             place = (failure.module_id, failure.code, failure.trigger, *_LINE.findall(failure.detail))
@@ -106,7 +108,7 @@ class Reporter:
 
 
 def find_failures(bundle: BlockBundle, events: Sequence[WorldEvent]) -> list[RuleFailure]:
-    """Return the failed calls of a block."""
+    """Return the failed module calls of a block, each with the kind of action or event that triggered it."""
     reports = [event for event in events if event.kind == MODULE_CALL_FAILED]
     if not reports:
         return []
@@ -129,7 +131,11 @@ def find_failures(bundle: BlockBundle, events: Sequence[WorldEvent]) -> list[Rul
 
 
 def warn(warning: Warning, registry: dict[Any, Any]) -> None:
-    """Issue a warning for the line of the user's program that called us, unless it is collected."""
+    """Issue a warning that points to the calling line of the user's program.
+
+    Inside ``collect_warnings``, the warning is collected instead. ``registry`` records the warnings that were already
+    shown.
+    """
     collected = _collected.get()
     if collected is not None:
         if not any(other.args == warning.args for other in collected):
@@ -164,6 +170,7 @@ def _find_rules(path: Path, source: bytes, kind: str) -> Iterator[str]:
 
 
 def _subscribes(decorator: ast.expr, kind: str) -> bool:
+    """Return whether a decorator is an ``@on``, ``@on_event`` or ``@every_beat`` that matches a kind."""
     if not isinstance(decorator, ast.Call):
         return False
     match ast.unparse(decorator.func).removeprefix("agentworld."), decorator.args:

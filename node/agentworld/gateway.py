@@ -1,4 +1,4 @@
-"""Gateway of a world in this program: what agents' programs ask of one, answered without a connection."""
+"""An in-memory replacement for GatewayClient, so that agent programs run unchanged against an in-process world."""
 
 from __future__ import annotations
 
@@ -21,17 +21,18 @@ from agentworld_core.messages import ActionEnvelope, BlockBundle, Genesis
 from agentworld_core.world.actions import AGENT_REGISTER
 
 _Outcome = dict[str, Any] | Exception
-"""The answer to a submitted action, or the error to raise in the task that submitted it."""
+"""The response to a submitted action, or the error to raise in the task that submitted it."""
 
 
 class MemoryGateway(GatewayClient):
-    """The client of a chain in memory.
+    """A gateway client that reads and writes a MemoryChain directly.
 
-    What is submitted before the event loop comes round is one block, so the same programs give the same blocks.
+    Actions that tasks submit in the same round of the event loop are committed together. The batching does not depend
+    on timing, so the same programs produce the same blocks.
     """
 
     def __init__(self, chain: MemoryChain):
-        super().__init__("http://localhost")  # which is never asked
+        super().__init__("http://localhost")  # this address is never contacted
         self._chain = chain
         self._waiting: list[tuple[ActionEnvelope, asyncio.Future[_Outcome]]] = []
 
@@ -82,7 +83,7 @@ class MemoryGateway(GatewayClient):
         self,
         start: int | None = None,
         *,
-        patience: float | None = None,  # noqa: ARG002 - no connection is lost
+        patience: float | None = None,  # noqa: ARG002 - there is no connection to lose
         to: int | None = None,
         wanted: EventFilter = EVERYTHING,
     ) -> AsyncIterator[dict[str, Any]]:
@@ -102,8 +103,9 @@ class MemoryGateway(GatewayClient):
     async def _post(
         self,
         actions: Sequence[ActionEnvelope],
-        wait: bool,  # noqa: ARG002 - they are committed at once
+        wait: bool,  # noqa: ARG002 - actions are always committed before this returns
     ) -> list[dict[str, Any]]:
+        """Queue actions for the next block, and return a receipt or a rejection for each one after the commit."""
         loop = asyncio.get_running_loop()
         registering = {
             action.actor_id
@@ -119,7 +121,7 @@ class MemoryGateway(GatewayClient):
                 result.set_result({"error": refusal.as_dict()})
                 continue
             if not self._waiting:
-                loop.call_soon(loop.call_soon, self._commit)  # after all that can run by now
+                loop.call_soon(loop.call_soon, self._commit)  # deferred twice, so that all ready tasks can submit first
             self._waiting.append((action, result))
         answers = []
         for result in results:
@@ -130,6 +132,7 @@ class MemoryGateway(GatewayClient):
         return answers
 
     def _commit(self) -> None:
+        """Commit the queued actions, and pass each outcome to the task that waits for it."""
         waiting, self._waiting = self._waiting, []
         outcomes: list[_Outcome]
         try:
@@ -148,13 +151,13 @@ class MemoryGateway(GatewayClient):
 
 
 def _assign_report(report: RuleFailed | RuleFailedWarning) -> list[_Outcome]:
-    """Give the report to the actions that led to a failure, and their receipts to all other actions of the block."""
+    """Return an outcome for each action of a block: the failure report if it caused a failure, or else its receipt."""
     causes = {failure.action_id for failure in report.failures}
     outcomes: list[_Outcome] = []
     for receipt in report.receipts:
-        # A failure without an action, such as that of a beat, concerns the whole block.
+        # A failure without an action, such as that of a beat, affects the whole block.
         is_affected = receipt.action_id in causes or "" in causes
-        # Where warnings are errors, a refused action must still raise ActionNotTaken, as in WorldAgent.act.
+        # If warnings are treated as errors, a refused action must still raise ActionNotTaken, as in WorldAgent.act.
         is_refusal = isinstance(report, RuleFailedWarning) and not receipt.ok
         outcomes.append(report if is_affected and not is_refusal else receipt_document(receipt))
     return outcomes

@@ -1,7 +1,7 @@
 """Run the functions that a script declares with ``@migration``, each once and in order.
 
-The progress is a row of the module. It therefore changes in the same call as the data that it describes, and a fork or
-a rollback carries both along. The interpreter inside a module runs this file too.
+The progress is stored in a row of the module. It therefore changes atomically with the data that it describes, and a
+fork or a rollback carries both along. This file is also compiled into rule modules.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _KEY = "progress"
 
 
 class Migration:
-    """One migration: of the state if ``table`` is None, and otherwise of each row of that table."""
+    """A declared migration. It converts the state if ``table`` is None, and otherwise each row of that table."""
 
     def __init__(self, name: str, function: Callable[..., Any], table: Rows | None, batch: int) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""Modules from files, as a world takes them, and the engine that runs them, shared by all worlds of this program."""
+"""Load the modules of an in-process world from files, and provide the sandbox that all such worlds share."""
 
 from __future__ import annotations
 
@@ -20,19 +20,21 @@ from agentworld_core.world.modules.sandbox import Sandbox, SandboxMissing
 
 
 def is_script(path: Path) -> bool:
-    """True for rules in Python."""
+    """Return whether a path names a Python rule script, as opposed to a compiled module."""
     return path.suffix.lower() == ".py"
 
 
 def read_scripts(paths: Iterable[Path]) -> dict[Path, bytes]:
-    """Returns the texts of those files that are rules in Python."""
+    """Return the source of each Python script among the paths. Other files are skipped."""
     return {path: _read(path) for path in paths if is_script(path)}
 
 
 def read_module(path: Path, source: bytes | None = None, *, native: bool = False) -> GenesisModule:
-    """Returns the module of a script of rules, or of a .wasm file with its manifest, NAME.json or manifest.json.
+    """Build a Python script, or load a .wasm file, and return the module for a genesis.
 
-    ``source`` is the text of a script, where it is not to be read from the file. ``native`` allows ``breakpoint()``.
+    A .wasm file needs its manifest beside it, as NAME.json or manifest.json. ``source`` replaces the content of a
+    script's file. ``native`` allows ``breakpoint()`` in a script. Raises InvalidField if the module is unreadable or
+    invalid.
     """
     if is_script(path):
         around = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
@@ -57,8 +59,11 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
 
 @functools.lru_cache(maxsize=16)
 def _built(path: Path, source: bytes, _around: tuple[tuple[str, int], ...], *, native: bool) -> GenesisModule:
-    """Returns the module of a script, built once while neither it nor a file beside it changes."""
-    engine()  # says what is missing
+    """Build a script into a module, and cache the result.
+
+    ``_sibling_mtimes`` only extends the cache key, so that a change to an imported file causes a rebuild.
+    """
+    engine()  # raises a helpful error if wasmtime is missing
     from agentworld_sandbox.scripts import build_script
 
     code, manifest = build_script(path.name, source, beside=path.parent, native=native)
@@ -76,7 +81,10 @@ def _read(path: Path) -> bytes:
 
 
 def engine() -> Sandbox:
-    """Return the sandbox of this process. It caches compiled modules, also for the user's next program."""
+    """Return this process's WebAssembly sandbox. Raises SandboxMissing if wasmtime is not installed.
+
+    It caches compiled modules in the user's cache directory, so later programs start faster.
+    """
     with alone:  # functools.cache alone would let each of several threads create a sandbox
         return _create_engine()
 
@@ -91,10 +99,10 @@ def _create_engine() -> Sandbox:
 
     class Shared(WasmSandbox):
         def __reduce__(self) -> tuple[Callable[[], Sandbox], tuple[()]]:
-            return engine, ()  # the copy of a world has that of its own process
+            return engine, ()  # an unpickled world uses the sandbox of its own process
 
     cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     return Shared(Path(cache) / "agentworld" / "native-modules" if os.path.isabs(cache) else None)
 
 
-atexit.register(_create_engine.cache_clear)  # while there still is a wasmtime to close it
+atexit.register(_create_engine.cache_clear)  # release the sandbox before wasmtime is torn down

@@ -1,6 +1,7 @@
-"""Parameters of rules: the lines ``NAME = value`` of a script, whose values somebody replaces from outside.
+"""Override the parameters of a rule script, which are its top-level lines of the form ``NAME = value``.
 
-The new value is written into the text before it is built or run. So a module holds it, and a replay needs nothing else.
+The new value is written into the source before the script is built or run. The module therefore contains it, and a
+replay needs nothing but the ledger.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, parameters_in, script_error
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
+# The name of each type in error messages.
 _WORDS = {
     type(None): "null",
     float: "a number",
@@ -30,13 +32,16 @@ _JSON_WORDS = {"true": "True", "false": "False", "null": "None"}
 
 
 class Typed(str):
-    """A value as it was typed on a command line. It is parsed only when the type of its parameter is known."""
+    """A parameter value as it was typed on the command line. It is parsed once the parameter's type is known."""
 
     __slots__ = ()
 
 
 def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[Path, dict[str, object]]:
-    """Returns the values that each script takes; raises InvalidField for a name that none of them has."""
+    """Distribute parameter values to the scripts that define them, and return the values for each script's path.
+
+    Raises InvalidField for a name that no script defines.
+    """
     known = {path: parameters_in(_parsed(path, source)[1]) if values else {} for path, source in scripts.items()}
     names = list(dict.fromkeys(name for found in known.values() for name in found))
     for name in values:
@@ -52,7 +57,11 @@ def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[P
 
 
 def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
-    """Returns the text of a script with other values, all lines where they were; raises InvalidField."""
+    """Return a script's source with these parameter values written into it. Line numbers are preserved.
+
+    Raises InvalidField for an unknown parameter, a value of the wrong type, or a parameter that is computed or assigned
+    twice.
+    """
     if not share({path: source}, values)[path]:
         return source
     with alone:
@@ -62,7 +71,8 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
 def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
     lines, tree = _parsed(path, source)
     given = Counter(node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store)
-    for name, (old, declared) in reversed(parameters_in(tree).items()):  # so that the places of the others stay
+    # backwards, so that earlier positions stay valid
+    for name, (old, declared) in reversed(parameters_in(tree).items()):
         if name not in values:
             continue
         if given[name] > 1:
@@ -77,7 +87,7 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         # Schemas have neither floats nor unions, so only the annotation shows that RATE: float | None = 1 takes 0.5.
         types = [] if schema or annotation is None else _scalar_types(annotation)
         new = repr(_checked(value, default, field, schema=schema, types=types))
-        if new != repr(default):  # else it is the same module
+        if new != repr(default):  # an unchanged value must build to the same module
             first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
             if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
                 new = "(" + new + "\n" * (last - first) + ")"
@@ -87,7 +97,7 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
 
 
 def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
-    """Returns the lines of a script as its syntax tree counts them, and the tree."""
+    """Return a script's lines, numbered as in its syntax tree, and the tree. Raises InvalidField for bad syntax."""
     text = source.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
     try:
         with alone:
@@ -125,7 +135,10 @@ def _scalar_types(annotation: ast.expr) -> list[type]:
 
 
 def _checked(value: Any, default: object, field: str, *, schema: Mapping[str, Any], types: Sequence[type]) -> object:
-    """Return a value that fits the schema or the types of a parameter, or else has the type of its default."""
+    """Convert a value for a parameter and return it. Raises InvalidField if it has the wrong type.
+
+    It must match ``schema`` if there is one. Otherwise it must have one of ``types`` or the type of ``default``.
+    """
     is_optional = fits(schema, None) if schema else type(None) in types
     readings = _find_readings(str(value), default, is_optional=is_optional) if isinstance(value, Typed) else [value]
     for reading in readings:
@@ -163,8 +176,11 @@ def _find_readings(text: str, default: object, *, is_optional: bool) -> list[obj
 
 
 def _plain(value: Any, field: str) -> Any:
-    """Returns a value that is written down the same in every run, which a set is not."""
-    if hasattr(value, "tolist"):  # numbers and arrays of NumPy
+    """Convert a value to built-in types whose ``repr`` is a reproducible Python literal.
+
+    Raises InvalidField if that is impossible, as for a set, whose order changes from run to run.
+    """
+    if hasattr(value, "tolist"):  # NumPy numbers and arrays
         value = value.tolist()
     if type(value) in (list, tuple):
         return type(value)(_plain(item, field) for item in value)

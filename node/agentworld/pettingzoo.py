@@ -1,4 +1,4 @@
-"""A world as an environment of PettingZoo: in each step all agents act, and that is one block."""
+"""A PettingZoo environment backed by an in-process world. In each step, all agents act together in one block."""
 
 from __future__ import annotations
 
@@ -16,15 +16,24 @@ from agentworld_client.events import Event
 __all__ = ["WorldEnv"]
 
 
-class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package that we check types with
-    """An environment with the rules of a world.
+class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installed for type checking
+    """Base class for a PettingZoo parallel environment whose dynamics are the rules of a world.
 
-    A subclass says what a choice means (``action``), what an agent sees (``observe``) and what it gets (``rewards``).
-    ``self.world`` is the ``World`` of this episode, which ends after ``rounds`` steps. ``step_ms`` pass in each. Copies
-    have worlds of their own. ``strict`` is passed to each ``World``, so that a rule that fails raises RuleFailed.
+    A subclass implements ``action``, ``observe`` and ``rewards``. They can read ``self.world``, the ``World`` of the
+    current episode.
+
+    - ``modules``: the rule scripts or .wasm files, as for ``World``.
+    - ``agents``: the names of the agents.
+    - ``action_space`` and ``observation_space``: the spaces, which all agents share.
+    - ``rounds``: the number of steps after which an episode is truncated.
+    - ``step_ms``: the milliseconds of world time that pass in each step.
+    - ``strict``: passed to each ``World``, so that a rule that fails raises RuleFailed.
+
+    A copy of the environment has its own world.
     """
 
-    metadata = {"name": "agentworld_v0", "render_modes": []}  # noqa: RUF012 - as PettingZoo has it
+    # PettingZoo defines it as a mutable class attribute
+    metadata = {"name": "agentworld_v0", "render_modes": []}  # noqa: RUF012
     render_mode = None
 
     def __init__(
@@ -56,15 +65,24 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
         return copy.deepcopy(self)
 
     def action(self, agent: str, choice: Any) -> tuple[str, dict[str, Any]] | None:
-        """Returns kind and payload of the action that a choice stands for; None for doing nothing."""
+        """Translate an agent's choice from the action space to ``(kind, payload)``, or to None to do nothing.
+
+        Subclasses must override this method.
+        """
         raise TypeError(f"{type(self).__name__} must say what {choice} means to {agent}")
 
     def observe(self, agent: str) -> Any:
-        """Returns what an agent sees, such as a part of ``self.world.module_state("lake")``."""
+        """Return an agent's observation, such as a part of ``self.world.module_state("lake")``.
+
+        Subclasses must override this method.
+        """
         raise TypeError(f"{type(self).__name__} must say what {agent} sees")
 
     def rewards(self, events: Sequence[Event]) -> Mapping[str, float]:
-        """Returns what the agents get for all that has happened in a step; who is not named gets nothing."""
+        """Return each agent's reward for the events of one step. An agent that is left out gets 0.
+
+        Subclasses must override this method.
+        """
         raise TypeError(f"{type(self).__name__} must say what {len(events)} events are worth")
 
     def action_space(self, agent: str) -> spaces.Space[Any]:
@@ -76,9 +94,13 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
     def reset(
         self,
         seed: int | None = None,
-        options: dict[str, Any] | None = None,  # noqa: ARG002 - there are none
+        options: dict[str, Any] | None = None,  # noqa: ARG002 - there are no options
     ) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
-        """Begins an episode in a fresh world: the first one of a seed, or else the next one."""
+        """Start an episode in a new world, and return the observations and infos by agent.
+
+        With ``seed``, this is the first episode of that seed. Without it, this is the next episode of the previous
+        seed.
+        """
         if seed is None:
             self._episode += 1
         else:
@@ -92,9 +114,10 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is no package t
     def step(
         self, actions: Mapping[str, Any]
     ) -> tuple[dict[str, Any], dict[str, float], dict[str, bool], dict[str, bool], dict[str, dict[str, Any]]]:
-        """Lets the agents act in one block; the info of each has its receipt, which says why it was refused.
+        """Execute the agents' choices, and return the observations, rewards, terminations, truncations and infos.
 
-        Who has left the world or was removed is terminated, with what it observed last.
+        The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. An
+        agent that has left the world or was removed is terminated, and keeps its last observation.
         """
         names, before = self.agents, self.world.height
         meant = {name: found for name in names if (found := self.action(name, actions[name])) is not None}

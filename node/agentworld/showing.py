@@ -1,4 +1,8 @@
-"""A world of this program on the page: `agentworld show` runs beside the program, and is handed its blocks."""
+"""Show an in-process world on the web page.
+
+``agentworld show`` runs as a child process. It reads the genesis and then each block from its standard input, as
+messages with a 4-byte length prefix.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +17,22 @@ from agentworld.chain import MemoryChain
 from agentworld_core.codec import encode
 from agentworld_core.errors import NotAvailable
 
+# The interval at which the sender thread polls for new blocks.
 LOOK_SECONDS = 0.05
+# The maximum number of blocks in one write to the pipe.
 AT_ONCE = 64
 
 
 class Shown:
-    """The page of a world at ``url``, until ``close`` or the end of the program; ``World.show`` makes one.
+    """A running web page for a world, as returned by ``World.show``.
 
-    The world never waits for it: a thread hands over the blocks that the world keeps anyway, as fast as they are taken.
+    The page is served at ``url`` until ``close`` is called or the program ends. A background thread sends it the
+    blocks, so a slow page never delays the world.
     """
 
     def __init__(self, chain: MemoryChain, port: int):
         words = [sys.executable, "-m", "agentworld_node", "show", "-", "--port", str(port)]
-        # In a session of its own, so that Ctrl-C in a notebook ends the cell and not the page.
+        # Start a new session, so that Ctrl-C in a notebook interrupts the cell but does not stop the page.
         self._process = subprocess.Popen(  # noqa: S603 - our own command, no shell
             words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, start_new_session=True
         )
@@ -43,7 +50,7 @@ class Shown:
         return self.url
 
     def close(self) -> None:
-        """Ends the page."""
+        """Stop serving the page, and wait for its process to exit."""
         atexit.unregister(self._linger)
         self._closed.set()
         self._process.terminate()
@@ -51,7 +58,10 @@ class Shown:
         self._thread.join()
 
     def _linger(self) -> None:
-        """Keeps the page for who has started a script in a terminal: a fast run is over before a browser is open."""
+        """Close the page at exit, but wait for Ctrl-C first if the program is a script in a terminal.
+
+        A fast run would otherwise end before the user has opened a browser.
+        """
         if not hasattr(sys, "ps1") and all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout)):
             with contextlib.suppress(KeyboardInterrupt):
                 sys.stderr.write(f"the program has ended; {self.url} stays until Ctrl-C\n")
@@ -59,8 +69,9 @@ class Shown:
         self.close()
 
     def _hand_over(self, chain: MemoryChain) -> None:
+        """Send the genesis and then each block to the child process, until the page is closed."""
         count, messages = 0, [encode(chain.genesis)]
-        # A pipe that breaks is of a command that has ended, and has printed why.
+        # A broken pipe means that the child process has exited, and it has already printed the reason.
         with contextlib.suppress(BrokenPipeError), cast("IO[bytes]", self._process.stdin) as pipe:
             while not self._closed.wait(0 if messages else LOOK_SECONDS):
                 rest = memoryview(b"".join([len(message).to_bytes(4) + message for message in messages]))

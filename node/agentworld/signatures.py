@@ -1,4 +1,7 @@
-"""What rules in this interpreter take, read from their source as a build does."""
+"""Derive a rule's payload schema from its signature, for rules that run in CPython.
+
+The schema is read from the source and not from the function object, so that it is the same as in a build.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +18,21 @@ from agentworld_core.world.modules.rule_schema import Signatures, rules_for_acti
 
 
 def payload_of(function: Callable[..., Any]) -> dict[str, Any] | None:
-    """Returns the schema of the payload that a rule takes; None where it names no fields."""
+    """Return the JSON Schema of the payload fields that a rule takes as parameters, or None if it takes none."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is None or code.co_argcount + code.co_kwonlyargcount < 3:
         return None
     linecache.checkcache(code.co_filename)
     around = inspect.unwrap(function).__globals__
-    source = around.get("__source__") or "".join(linecache.getlines(code.co_filename, around))  # see NativeScript
+    # NativeScript sets __source__
+    source = around.get("__source__") or "".join(linecache.getlines(code.co_filename, around))
     with alone:
         return _payloads(code.co_filename, source).get(code.co_firstlineno)
 
 
 @functools.lru_cache(maxsize=64)
 def _payloads(path: str, source: str | bytes) -> dict[int, dict[str, Any] | None]:
-    """Returns what the rules of a script take, by the lines where they begin."""
+    """Return the payload schema of each action rule in a script, by the line of the rule's first decorator."""
     tree = ast.parse(source)
     signatures = Signatures(Path(path).name, tree)
     return {rule.decorator_list[0].lineno: signatures.payload(rule) for rule, _ in rules_for_actions(tree)}

@@ -1,4 +1,4 @@
-"""The verified state of another world, for a world in this program to begin with."""
+"""Read and verify the state of an external world, so that an in-process world can fork it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ from agentworld_core.messages import GENESIS_LIMIT
 
 
 def read_state(place: str, *, height: int | None, genesis_hash: str | None, bucket: bool, region: str) -> FirstState:
-    """Returns the state after a height, or after the newest; the arguments are those of ``World.from_source``."""
+    """Return the verified state after ``height``, or after the newest block if it is None.
+
+    ``place`` is a node's address, an archive, a data directory or a bucket URL. The other arguments are as for
+    ``World.from_source``.
+    """
     if height is not None and (type(height) is not int or height < 0):
         raise InvalidField("must be a whole number from 0 on", field="height", value=height)
     if genesis_hash is not None:
@@ -42,7 +46,7 @@ def read_state(place: str, *, height: int | None, genesis_hash: str | None, buck
     reading = _read(Path(place) if is_archive else place, height, genesis_hash)
     if not _has_event_loop():
         return asyncio.run(reading)
-    with ThreadPoolExecutor(1) as thread:  # as in a notebook
+    with ThreadPoolExecutor(1) as thread:  # asyncio.run needs its own thread if a loop is running, as in a notebook
         return thread.submit(asyncio.run, reading).result()
 
 
@@ -54,6 +58,7 @@ def _has_event_loop() -> bool:
 
 
 async def _read(place: Path | str, height: int | None, genesis_hash: str | None) -> FirstState:
+    """Read and verify the state from an archive (a Path) or from a node's address (a string)."""
     async with AsyncExitStack() as opened:
         source: WorldSource
         if isinstance(place, Path):
@@ -64,18 +69,21 @@ async def _read(place: Path | str, height: int | None, genesis_hash: str | None)
 
 
 def _forked(options: dict[str, object]) -> FirstState:
-    """Returns what ``agentworld fork`` reads: the files of nodes and their buckets are the business of that program."""
+    """Read the state from a data directory or a bucket by running ``agentworld fork`` in a subprocess.
+
+    Only the node package can read these formats. Errors of the subprocess are raised as the matching exceptions.
+    """
     with tempfile.TemporaryDirectory() as folder:
         given = {**options, "as": "read-into-a-program", "data": Path(folder, "world"), "output": "json"}
         words = [f"--{name}={value}" for name, value in given.items() if value is not None]
         command = [sys.executable, "-P", "-m", "agentworld_node", "fork", *words]
         ended = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
         if not ended.returncode:
-            sys.stderr.write(ended.stderr)  # its warnings
+            sys.stderr.write(ended.stderr)  # pass on its warnings
             (file,) = Path(folder).glob("world/origin/*.state")
             return decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
     last = ended.stderr.strip().rpartition("\n")[2]
-    if not last.startswith('{"error"'):  # such as what has to be installed
+    if not last.startswith('{"error"'):  # not a structured error, for example a missing dependency
         raise NotAvailable(f"agentworld fork has ended with {ended.returncode}: {last}", field="source")
     error = json.loads(last)["error"]
     if error["code"] == VerificationFailed.code:

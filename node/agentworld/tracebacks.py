@@ -1,6 +1,6 @@
 """Format the failure of a rule: its line, the error, the call stack and the row that it was working on.
 
-The interpreter inside a module and native runs both use this file, so they report a failure with the same text.
+This file is compiled into rule modules and also used in native runs, so both report a failure with the same text.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _COMPREHENSIONS = ("<listcomp>", "<dictcomp>", "<setcomp>")
 
 
 def format_place(frame: Frame) -> str:
-    """Return a frame as in ``File "lake.py", line 9, in fish``."""
+    """Format a stack frame as in ``File "lake.py", line 9, in fish``."""
     file, line, function = frame
     inside = "" if function[0] == "<" else f", in {function}"
     return f'File "{file}", line {line}{inside}'
@@ -68,7 +68,10 @@ def _merge_comprehensions(frames: list[Frame]) -> list[Frame]:
 
 
 def _shorten(text: str, max_bytes: int) -> str:
-    """Cut a text to a size in UTF-8, because the sandbox reads only 512 bytes of a failure."""
+    """Truncate text to ``max_bytes`` of UTF-8.
+
+    The limit is in bytes, because the sandbox reads only 512 of a failure.
+    """
     if len(text.encode()) <= max_bytes:
         return text
     text = text[: max_bytes - 3]

@@ -1,6 +1,7 @@
-"""What is wrong with the payload of an action, by the JSON Schema that its rule has for it.
+"""Validate an action's payload against the JSON Schema of its rule.
 
-The interpreter of rules runs this very file, so a client and a world say the same.
+This file is also compiled into rule modules, so clients and worlds refuse a payload with the same text. It must stay
+within the Python subset that MicroPython supports, and any change to its code changes the hash of newly built modules.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
-TYPES: dict[str, tuple[Any, ...]] = {  # by their names in a schema: the type, its words, and the names of its limits
+# For each JSON Schema type: the Python type, its name in messages, the schema keywords for the lower and upper limit,
+# and the words before and after a limit in messages.
+TYPES: dict[str, tuple[Any, ...]] = {
     "integer": (int, "a whole number", "minimum", "maximum", "from", ""),
     "string": (str, "text", "minLength", "maxLength", "of", " characters"),
     "array": (list, "a list", "minItems", "maxItems", "of", " items"),
@@ -21,7 +24,7 @@ TYPES: dict[str, tuple[Any, ...]] = {  # by their names in a schema: the type, i
 
 
 def refusal(kind: str, schema: Mapping[str, Any], payload: Mapping[str, Any]) -> str:
-    """Returns why a payload is not one for actions of this kind, in a sentence; nothing when it is one."""
+    """Return the reason why a payload is invalid for an action of this kind, or an empty string if it is valid."""
     fields = schema.get("properties", {})
     if schema.get("additionalProperties") is False:
         for name in payload:
@@ -37,9 +40,10 @@ def refusal(kind: str, schema: Mapping[str, Any], payload: Mapping[str, Any]) ->
 
 
 def fits(schema: Mapping[str, Any], value: Any) -> bool:
-    """True when a value is what its schema says."""
+    """Return whether a value matches a schema, including its limits and the items of a list or an object."""
     if "enum" in schema:
-        return (type(value), value) in [(type(one), one) for one in schema["enum"]]  # 1 is not True
+        # compare the types too, because 1 == True
+        return (type(value), value) in [(type(one), one) for one in schema["enum"]]
     name = schema.get("type")
     if type(name) is list:
         if value is None:
@@ -63,7 +67,10 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
 
 
 def meaning(schema: Mapping[str, Any]) -> str:
-    """Returns what a value should be, such as ``a whole number from 1 to 10``; nothing where it may be any."""
+    """Describe the values that a schema allows, such as ``a whole number from 1 to 10``.
+
+    Returns an empty string if the schema allows any value.
+    """
     if "enum" in schema:
         return "one of " + ", ".join([str(one) for one in schema["enum"]])
     name = schema.get("type")
@@ -82,6 +89,6 @@ def meaning(schema: Mapping[str, Any]) -> str:
 
 
 def _inner(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Returns the schema of what a list or an object holds."""
+    """Return the schema for the items of a list or the values of an object, or an empty dict if there is none."""
     inner = schema.get("items") or schema.get("additionalProperties")
     return inner if type(inner) is dict else {}
