@@ -82,10 +82,10 @@ class MemoryChain:
         # The size estimate lasts for one step only. Otherwise a world that was opened from an archive would split its
         # next step differently from the original.
         sizer, first_block = BlockSizer(), len(self.blocks)
-        execution = self._next(actions, time_ms, sizer)
+        execution = self._commit_block(actions, time_ms, sizer)
         receipts, undelivered = execution.receipts, execution.undelivered
         while len(receipts) < len(actions):
-            execution = self._next(actions[len(receipts) :], time_ms, sizer)
+            execution = self._commit_block(actions[len(receipts) :], time_ms, sizer)
             receipts += execution.receipts
             undelivered += execution.undelivered
         failures = [
@@ -97,28 +97,30 @@ class MemoryChain:
 
     async def grown(self) -> None:
         """Wait until the next block is committed."""
-        follower = asyncio.get_running_loop().create_future()
-        self._followers.append(follower)
-        await follower
+        waiter = asyncio.get_running_loop().create_future()
+        self._followers.append(waiter)
+        await waiter
 
-    def _next(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> Execution:
+    def _commit_block(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> Execution:
         """Commit one block with as many of the actions as fit, and wake the tasks that wait for it."""
         header = solo_header(self.state, self._signer, time_ms=time_ms)
         # No clock is passed, so the blocks of an in-process world never depend on the speed of the machine.
-        assembly = assemble_block(self.state, actions[: self._fitting(actions)][: sizer.limit], header, self._signer)
+        assembly = assemble_block(
+            self.state, actions[: self._count_fitting(actions)][: sizer.limit], header, self._signer
+        )
         sizer.record(assembly, waiting=len(actions))
         if assembly.failures:
             raise assembly.failures[0].error
         bundle, execution = certify_solo(self.state, assembly.block, assembly.batch, self._signer), assembly.execution
         self.state = execution.chain_after(bundle.block)
         self.blocks.append((bundle, execution.events, execution.receipts))
-        followers, self._followers = self._followers, []
-        for follower in followers:
-            if not follower.done():
-                follower.set_result(None)
+        waiters, self._followers = self._followers, []
+        for waiter in waiters:
+            if not waiter.done():
+                waiter.set_result(None)
         return execution
 
-    def _fitting(self, actions: Sequence[ActionEnvelope]) -> int:
+    def _count_fitting(self, actions: Sequence[ActionEnvelope]) -> int:
         """Return how many of the first actions fit within a block's limits on count and size."""
         parameters, size = self.state.parameters, 0
         for count, action in enumerate(actions):

@@ -24,7 +24,7 @@ from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 
-_RULES = ModuleManifest(
+_MANIFEST = ModuleManifest(
     module_id="rules", name="", version="", kind=REDUCER, role="", wasm_hash="",
     exports=(), subscriptions=(), required_caps=(), limits=SYSTEM_LIMITS,
 )  # fmt: skip
@@ -40,24 +40,26 @@ def in_both(
     if the outcomes differ. The check is skipped for a rule whose file cannot be built, such as a rule inside a test
     file.
     """
-    ours = _tried(here)
-    module = _module_of(rule)
-    place = None if module is None else module.place_of(rule, given)
-    if module is not None and place is not None:
-        asked = {**given, "ctx": {"module_id": "rules", **given["ctx"], "rule": place}}
-        theirs = _tried(lambda: module.call(asked, world))
-        found = _difference(ours, theirs, given)
+    native = _capture(here)
+    module = _load_script_of(rule)
+    selector = None if module is None else module.selector_of(rule, given)
+    if module is not None and selector is not None:
+        call_input = {**given, "ctx": {"module_id": "rules", **given["ctx"], "rule": selector}}
+        sandboxed = _capture(lambda: module.call(call_input, world))
+        difference = _describe_difference(native, sandboxed, given)
         # The test may have patched the script's variables, which MicroPython does not see. Report a difference only if
         # a fresh copy of the script differs too.
-        if found and _difference(_tried(lambda: module.call_here(asked, world)), theirs, given):
-            cause = ours if isinstance(ours, BaseException) else None
-            raise AssertionError(f"{rule.__name__}() does something else in a world: {found}") from cause
-    if isinstance(ours, BaseException):
-        raise ours
-    return ours
+        if difference and _describe_difference(
+            _capture(lambda: module.call_natively(call_input, world)), sandboxed, given
+        ):
+            cause = native if isinstance(native, BaseException) else None
+            raise AssertionError(f"{rule.__name__}() does something else in a world: {difference}") from cause
+    if isinstance(native, BaseException):
+        raise native
+    return native
 
 
-class _Module:
+class _LoadedScript:
     """A script loaded into both interpreters, in the state that it has at the start of a call."""
 
     def __init__(self, path: Path, source: bytes | None, scripts: Any) -> None:
@@ -72,18 +74,18 @@ class _Module:
 
     def is_current(self) -> bool:
         """Return whether the script and the files that it imports are unchanged since they were loaded."""
-        return all(file.is_file() and file.read_bytes() == known for file, known in self._contents.items())
+        return all(file.is_file() and file.read_bytes() == content for file, content in self._contents.items())
 
-    def place_of(self, rule: Callable[..., Any], given: dict[str, Any]) -> int | dict[str, int] | None:
+    def selector_of(self, rule: Callable[..., Any], call_input: dict[str, Any]) -> int | dict[str, int] | None:
         """Return the value of ``rule`` in a call's context that selects this function, or None if there is none."""
-        if "rule" in given["ctx"]:  # a migration, which the caller selects by marking all others as finished
+        if "rule" in call_input["ctx"]:  # a migration, which the caller selects by marking all others as finished
             migrations = self._native.script.migrations
-            declared = [_code_of(one.function) for one in migrations.declared] if migrations else []
-            return given["ctx"]["rule"] if _code_of(rule) in declared else None
-        listened = self._native.script.actions if "action" in given else self._native.script.events
-        kind = given["action" if "action" in given else "event"]["kind"]
-        codes = [_code_of(function) for _, function in listened.get(kind, [])]
-        return codes.index(_code_of(rule)) if _code_of(rule) in codes else None
+            declared = [_identify(migration.function) for migration in migrations.declared] if migrations else []
+            return call_input["ctx"]["rule"] if _identify(rule) in declared else None
+        subscriptions = self._native.script.actions if "action" in call_input else self._native.script.events
+        kind = call_input["action" if "action" in call_input else "event"]["kind"]
+        identities = [_identify(function) for _, function in subscriptions.get(kind, [])]
+        return identities.index(_identify(rule)) if _identify(rule) in identities else None
 
     def call(self, given: dict[str, Any], world: StateReader) -> dict[str, Any]:
         """Call the script in MicroPython with decoded input, and return the decoded output. Raises CallFailed."""
@@ -93,46 +95,46 @@ class _Module:
         trigger = Trigger(noun=noun, id="", kinds=(), document={}, caused_by="")
         # This raises the error that a world would report.
         may_carry = isinstance(given["ctx"]["rule"], dict)
-        parse_output(_RULES, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
+        parse_output(_MANIFEST, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
         output: Any = decode_value(encoded)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}
 
-    def call_here(self, given: dict[str, Any], world: StateReader) -> dict[str, Any]:
+    def call_natively(self, call_input: dict[str, Any], world: StateReader) -> dict[str, Any]:
         """Call a fresh copy of the script in CPython with decoded input, and return the decoded output."""
         with reading(world):
-            return self._native.call(given)
+            return self._native.call(call_input)
 
 
-def _code_of(function: Callable[..., Any]) -> tuple[str, int]:
+def _identify(function: Callable[..., Any]) -> tuple[str, int]:
     """Identify a function by its name and first line, which stay the same when its script is executed again."""
     code = getattr(function, "__code__", None)
     return ("", 0) if code is None else (code.co_name, code.co_firstlineno)
 
 
-_modules: dict[Path, _Module | None] = {}
+_loaded_scripts: dict[Path, _LoadedScript | None] = {}
 """The loaded scripts by path. None marks a file that cannot be built."""
 _sources: dict[Path, bytes | None] = {}
 """For each loaded script, its source with the parameters applied, or None if it was imported normally."""
 
 
-def _module_of(rule: Callable[..., Any]) -> _Module | None:
+def _load_script_of(rule: Callable[..., Any]) -> _LoadedScript | None:
     """Return the script that defines a rule, reloading it if it has changed, or None if it cannot be built."""
     path = Path(rule.__globals__.get("__file__") or "")
-    known, source = _modules.get(path), rule.__globals__.get("__source__")
+    cached, source = _loaded_scripts.get(path), rule.__globals__.get("__source__")
     if path.suffix != ".py":
         return None
     is_new_source = _sources.get(path, b"") != source
-    if is_new_source or (known and not known.is_current()):
-        scripts = _scripts()
-        _modules[path], _sources[path] = None, source
+    if is_new_source or (cached and not cached.is_current()):
+        scripts = _import_builder()
+        _loaded_scripts[path], _sources[path] = None, source
         # the file may be a valid test that is not a rule script
         with contextlib.suppress(Exception, Refused, SystemExit):
-            _modules[path] = _Module(path, source, scripts) if scripts else None
-    return _modules.get(path)
+            _loaded_scripts[path] = _LoadedScript(path, source, scripts) if scripts else None
+    return _loaded_scripts.get(path)
 
 
 @functools.cache
-def _scripts() -> Any:
+def _import_builder() -> Any:
     """Import and return ``agentworld_sandbox.scripts``. If wasmtime is missing, warn once and return None."""
     try:
         from agentworld_sandbox import scripts
@@ -144,7 +146,7 @@ def _scripts() -> Any:
     return scripts
 
 
-def _tried(run: Callable[[], dict[str, Any]]) -> dict[str, Any] | BaseException:
+def _capture(run: Callable[[], dict[str, Any]]) -> dict[str, Any] | BaseException:
     """Call a function, and return its result or the exception that it raised."""
     try:
         return run()
@@ -152,39 +154,45 @@ def _tried(run: Callable[[], dict[str, Any]]) -> dict[str, Any] | BaseException:
         return error
 
 
-def _difference(
-    ours: dict[str, Any] | BaseException, theirs: dict[str, Any] | BaseException, given: dict[str, Any]
+def _describe_difference(
+    native: dict[str, Any] | BaseException, sandboxed: dict[str, Any] | BaseException, call_input: dict[str, Any]
 ) -> str:
     """Describe the first difference between two outcomes, or return an empty string if there is none.
 
     Any two exceptions count as equal, because the interpreters word their errors differently.
     """
-    if isinstance(theirs, BaseException):
-        text = (theirs.text or theirs.reason_code) if isinstance(theirs, CallFailed) else str(theirs)
-        return "" if isinstance(ours, BaseException) else f"it fails there, {text}"
-    if isinstance(ours, BaseException):
-        return f"it fails in this Python alone, {type(ours).__name__}: {ours}"
-    here, there = _outcome(ours, given), _outcome(theirs, given)
-    return next(filter(None, (_first(name, here[name], there[name]) for name in here)), "")
+    if isinstance(sandboxed, BaseException):
+        text = (sandboxed.text or sandboxed.reason_code) if isinstance(sandboxed, CallFailed) else str(sandboxed)
+        return "" if isinstance(native, BaseException) else f"it fails there, {text}"
+    if isinstance(native, BaseException):
+        return f"it fails in this Python alone, {type(native).__name__}: {native}"
+    native_parts, sandboxed_parts = _comparable_parts(native, call_input), _comparable_parts(sandboxed, call_input)
+    return next(
+        filter(None, (_first_difference(name, native_parts[name], sandboxed_parts[name]) for name in native_parts)), ""
+    )
 
 
-def _outcome(output: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
+def _comparable_parts(output: dict[str, Any], call_input: dict[str, Any]) -> dict[str, Any]:
     """Return the parts of a call's output that are compared, under the names that the error message uses."""
-    state = None if "refuse" in output else output.get("new_state", given["state"])
+    state = None if "refuse" in output else output.get("new_state", call_input["state"])
     others = {name: output.get(name) for name in ("result", "emits", "rows", "remove")}
     return {"refusal": output.get("refuse"), "state": state, **others}
 
 
-def _first(name: str, here: Any, there: Any) -> str:
+def _first_difference(name: str, native: Any, sandboxed: Any) -> str:
     """Describe the first nested value that differs between CPython and MicroPython, or return an empty string."""
-    if repr(here) == repr(there):  # == would treat 0 and False as equal, also inside lists
+    if repr(native) == repr(sandboxed):  # == would treat 0 and False as equal, also inside lists
         return ""
-    if isinstance(here, dict) and isinstance(there, dict) and here.keys() == there.keys():
-        pairs = [(key, here[key], there[key]) for key in here]
-    elif isinstance(here, list) and isinstance(there, list) and sorted(map(repr, here)) == sorted(map(repr, there)):
+    if isinstance(native, dict) and isinstance(sandboxed, dict) and native.keys() == sandboxed.keys():
+        pairs = [(key, native[key], sandboxed[key]) for key in native]
+    elif (
+        isinstance(native, list)
+        and isinstance(sandboxed, list)
+        and sorted(map(repr, native)) == sorted(map(repr, sandboxed))
+    ):
         return f"{name} has another order there; sort a set before you go through it"
-    elif isinstance(here, list) and isinstance(there, list) and len(here) == len(there):
-        pairs = [(index, *both) for index, both in enumerate(zip(here, there, strict=True))]
+    elif isinstance(native, list) and isinstance(sandboxed, list) and len(native) == len(sandboxed):
+        pairs = [(index, *both) for index, both in enumerate(zip(native, sandboxed, strict=True))]
     else:
-        return f"{name} is {there!r} there and {here!r} in this Python"
-    return next(filter(None, (_first(f"{name}.{key}", one, other) for key, one, other in pairs)), "")
+        return f"{name} is {sandboxed!r} there and {native!r} in this Python"
+    return next(filter(None, (_first_difference(f"{name}.{key}", left, right) for key, left, right in pairs)), "")

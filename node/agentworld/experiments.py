@@ -18,7 +18,7 @@ __all__ = ["Model", "batch_run"]
 Model = Callable[..., Mapping[str, Any] | Iterable[Mapping[str, Any]]]
 """A function that performs one run. It takes ``seed`` and the parameters, and returns one or more rows of results."""
 _Result = tuple[list[dict[str, Any]], list[Warning]]
-_BROKEN = """a process has ended before its run. Each one imports the model, so
+_BROKEN_POOL_MESSAGE = """a process has ended before its run. Each one imports the model, so
 - in a notebook, write the model into a file, such as model.py, and import it from there;
 - in a script, call batch_run below the line: if __name__ == "__main__":
 - if it is so already, the machine may lack memory: use fewer processes."""
@@ -67,25 +67,25 @@ def batch_run(
         for seed in range(iterations)
     ]
     if executor is not None:
-        return _spread(executor, model, runs)
+        return _run_on_executor(executor, model, runs)
     if number_processes == 1:
         return _combine(runs, (_run(model, run) for run in runs))
     # Spawn fresh interpreters, because forking is unsafe if this process has threads.
     with ProcessPoolExecutor(number_processes, multiprocessing.get_context("spawn")) as pool:
         try:
-            return _spread(pool, model, runs)
+            return _run_on_executor(pool, model, runs)
         except BrokenProcessPool as error:
-            raise BrokenProcessPool(_BROKEN) from error
+            raise BrokenProcessPool(_BROKEN_POOL_MESSAGE) from error
 
 
-def _spread(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _run_on_executor(executor: Executor, model: Model, runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Submit all runs to an executor and return their rows. Pending runs are canceled if one fails."""
     # Bind the arguments with partial, because Dask would interpret lists and tuples among them as tasks.
-    waiting = [executor.submit(functools.partial(_run, model, run)) for run in runs]
+    futures = [executor.submit(functools.partial(_run, model, run)) for run in runs]
     try:
-        return _combine(runs, (future.result() for future in waiting))
+        return _combine(runs, (future.result() for future in futures))
     finally:
-        for future in waiting:
+        for future in futures:
             future.cancel()
 
 

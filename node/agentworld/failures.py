@@ -27,7 +27,7 @@ from agentworld_core.world.modules.parsing import kind_matches
 
 MAX_FAILURES_SHOWN = 10
 
-_LINE = re.compile(r", line \d+")
+_LINE_NUMBER = re.compile(r", line \d+")
 _LIBRARY_PACKAGES = ("agentworld", "agentworld_client", "asyncio")
 _collected: ContextVar[list[Warning] | None] = ContextVar("collected_warnings", default=None)
 
@@ -64,7 +64,7 @@ class Reporter:
         """Warn about events that were dropped at the cascade limit, given as pairs of kind and subscribed module."""
         if undelivered:
             kind, module_id = undelivered[0]
-            self.report_doubt(
+            self.report_warning(
                 f"the event {kind} was not delivered to {module_id}, because events can cause each other only "
                 f"{MAX_CASCADE} levels deep; end the chain sooner, or continue it at the next beat"
             )
@@ -73,9 +73,9 @@ class Reporter:
         """Raise NotFound, or warn, about a name that is probably a typo."""
         if self.strict:
             raise NotFound(message)
-        self.report_doubt(message)
+        self.report_warning(message)
 
-    def report_doubt(self, message: str) -> None:
+    def report_warning(self, message: str) -> None:
         """Warn about something that may be intended, and is therefore not an error even in a strict world."""
         warn(UserWarning(message), self._registry)
 
@@ -85,7 +85,7 @@ class Reporter:
         """
         places: dict[tuple[str, ...], RuleFailure] = {}
         for failure in failures:
-            place = (failure.module_id, failure.code, failure.trigger, *_LINE.findall(failure.detail))
+            place = (failure.module_id, failure.code, failure.trigger, *_LINE_NUMBER.findall(failure.detail))
             places.setdefault(place, failure)
         lines = [self._describe_one(failure) for failure in list(places.values())[:MAX_FAILURES_SHOWN]]
         if len(places) > MAX_FAILURES_SHOWN:
@@ -97,7 +97,7 @@ class Reporter:
         text = f"module {failure.module_id} failed {trigger} ({failure.code})"
         if failure.detail:
             text += f": {failure.detail}"
-        if _LINE.search(failure.detail) or failure.module_id not in self._scripts:
+        if _LINE_NUMBER.search(failure.detail) or failure.module_id not in self._scripts:
             return text
         # A limit stops the call from outside, so the interpreter cannot name a line. The kernel names the rule only for
         # an event, where it calls each rule alone. For an action, list the rules that were called.

@@ -68,10 +68,10 @@ class MemoryGateway(GatewayClient):
     ) -> list[dict[str, Any]]:
         if height is not None and height > self._chain.state.height:
             raise NotAvailable(f"the newest height is {self._chain.state.height}", field="height", value=height)
-        found = islice(self._chain.state_at(height).items(prefix.encode(), after=after.encode()), most)
+        entries = islice(self._chain.state_at(height).items(prefix.encode(), after=after.encode()), most)
         return [
             {"key": key.decode(), "value": document(decode_value(data)), "value_cbor": data.hex()}
-            for key, data in found
+            for key, data in entries
         ]
 
     async def _description(self) -> dict[str, Any]:
@@ -123,13 +123,13 @@ class MemoryGateway(GatewayClient):
             if not self._waiting:
                 loop.call_soon(loop.call_soon, self._commit)  # deferred twice, so that all ready tasks can submit first
             self._waiting.append((action, result))
-        answers = []
+        responses = []
         for result in results:
             outcome = await result
             if isinstance(outcome, Exception):
                 raise outcome
-            answers.append(outcome)
-        return answers
+            responses.append(outcome)
+        return responses
 
     def _commit(self) -> None:
         """Commit the queued actions, and pass each outcome to the task that waits for it."""

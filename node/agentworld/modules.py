@@ -37,28 +37,34 @@ def read_module(path: Path, source: bytes | None = None, *, native: bool = False
     invalid.
     """
     if is_script(path):
-        around = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
+        sibling_mtimes = tuple(sorted((file.name, file.stat().st_mtime_ns) for file in path.parent.glob("*.py")))
         with alone:
-            return _built(path, source or _read(path), around, native=native)
+            return _build_cached(path, source or _read(path), sibling_mtimes, native=native)
     code = _read(path)
-    own = path.with_suffix(".json")
-    manifest = own if own.exists() else path.with_name("manifest.json")
+    named_manifest = path.with_suffix(".json")
+    manifest = named_manifest if named_manifest.exists() else path.with_name("manifest.json")
     if not manifest.exists():
-        raise InvalidField(f"has no manifest beside it: {own.name} or manifest.json", field="modules", value=path)
+        raise InvalidField(
+            f"has no manifest beside it: {named_manifest.name} or manifest.json", field="modules", value=path
+        )
     document = read_json(_read(manifest), str(manifest))
     if not isinstance(document, dict):
         raise InvalidField("must be a map", field=str(manifest))
-    whole = {"wasm_hash": content_id(code), **document}
-    module = genesis_module(whole, code)
+    full_manifest = {"wasm_hash": content_id(code), **document}
+    module = genesis_module(full_manifest, code)
     check_module(module, str(path))
-    if (said := path.with_suffix(SUFFIX)).exists():
-        code, whole = embed_description(code, whole, _read(said), file=said.name)
-        return genesis_module(whole, code)
+    if (description_file := path.with_suffix(SUFFIX)).exists():
+        code, full_manifest = embed_description(
+            code, full_manifest, _read(description_file), file=description_file.name
+        )
+        return genesis_module(full_manifest, code)
     return module
 
 
 @functools.lru_cache(maxsize=16)
-def _built(path: Path, source: bytes, _around: tuple[tuple[str, int], ...], *, native: bool) -> GenesisModule:
+def _build_cached(
+    path: Path, source: bytes, _sibling_mtimes: tuple[tuple[str, int], ...], *, native: bool
+) -> GenesisModule:
     """Build a script into a module, and cache the result.
 
     ``_sibling_mtimes`` only extends the cache key, so that a change to an imported file causes a rebuild.
@@ -68,8 +74,8 @@ def _built(path: Path, source: bytes, _around: tuple[tuple[str, int], ...], *, n
 
     code, manifest = build_script(path.name, source, beside=path.parent, native=native)
     if len(code) > MAX_GENESIS_MODULE_BYTES:
-        says = f"makes a module of {len(code)} bytes; a world begins with at most {MAX_GENESIS_MODULE_BYTES}"
-        raise InvalidField(says, field=path.name, remedy="let rules make what is large, not start()")
+        message = f"makes a module of {len(code)} bytes; a world begins with at most {MAX_GENESIS_MODULE_BYTES}"
+        raise InvalidField(message, field=path.name, remedy="let rules make what is large, not start()")
     return genesis_module(manifest, code)
 
 

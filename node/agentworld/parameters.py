@@ -20,7 +20,7 @@ from agentworld_core.world.modules.rule_schema import Signatures, parameters_in,
 from agentworld_core.world.payloads import TYPES, fits, meaning
 
 # The name of each type in error messages.
-_WORDS = {
+_TYPE_NAMES = {
     type(None): "null",
     float: "a number",
     bytes: "bytes",
@@ -42,8 +42,10 @@ def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[P
 
     Raises InvalidField for a name that no script defines.
     """
-    known = {path: parameters_in(_parsed(path, source)[1]) if values else {} for path, source in scripts.items()}
-    names = list(dict.fromkeys(name for found in known.values() for name in found))
+    parameters_by_path = {
+        path: parameters_in(_parse(path, source)[1]) if values else {} for path, source in scripts.items()
+    }
+    names = list(dict.fromkeys(name for parameters in parameters_by_path.values() for name in parameters))
     for name in values:
         if not scripts:
             remedy = f'name it, as in fork("other", ["town.py"], {name}=…) or with --module town.py'
@@ -53,7 +55,10 @@ def share(scripts: Mapping[Path, bytes], values: Mapping[str, object]) -> dict[P
             raise InvalidField(
                 f"is no parameter of {' or '.join(path.name for path in scripts)}", field=name, remedy=remedy
             )
-    return {path: {name: values[name] for name in values if name in found} for path, found in known.items()}
+    return {
+        path: {name: values[name] for name in values if name in parameters}
+        for path, parameters in parameters_by_path.items()
+    }
 
 
 def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
@@ -69,13 +74,15 @@ def with_parameters(path: Path, source: bytes, values: Mapping[str, object]) -> 
 
 
 def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> bytes:
-    lines, tree = _parsed(path, source)
-    given = Counter(node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store)
+    lines, tree = _parse(path, source)
+    assignments = Counter(
+        node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store
+    )
     # backwards, so that earlier positions stay valid
     for name, (old, declared) in reversed(parameters_in(tree).items()):
         if name not in values:
             continue
-        if given[name] > 1:
+        if assignments[name] > 1:
             raise script_error(path.name, old.lineno, f"{name} gets a value more than once", "leave one, to set it")
         try:
             default = ast.literal_eval(old)
@@ -86,7 +93,7 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
         value, field = values[name], f"{name} of {path.name}"
         # Schemas have neither floats nor unions, so only the annotation shows that RATE: float | None = 1 takes 0.5.
         types = [] if schema or annotation is None else _scalar_types(annotation)
-        new = repr(_checked(value, default, field, schema=schema, types=types))
+        new = repr(_convert_value(value, default, field, schema=schema, types=types))
         if new != repr(default):  # an unchanged value must build to the same module
             first, last = old.lineno - 1, (old.end_lineno or old.lineno) - 1
             if last > first:  # keep the line breaks of the old value, so that later lines keep their numbers
@@ -96,15 +103,15 @@ def _replace_values(path: Path, source: bytes, values: Mapping[str, object]) -> 
     return b"\n".join(lines)
 
 
-def _parsed(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
+def _parse(path: Path, source: bytes) -> tuple[list[bytes], ast.Module]:
     """Return a script's lines, numbered as in its syntax tree, and the tree. Raises InvalidField for bad syntax."""
     text = source.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n")
     try:
         with alone:
             return text.split(b"\n"), ast.parse(text.decode())
     except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
-        line, says = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
-        raise script_error(path.name, line, says, "correct the line") from None
+        line, message = getattr(error, "lineno", None) or 1, getattr(error, "msg", "cannot be read as Python in UTF-8")
+        raise script_error(path.name, line, message, "correct the line") from None
 
 
 def _generic_name(annotation: ast.Subscript) -> str:
@@ -134,7 +141,9 @@ def _scalar_types(annotation: ast.expr) -> list[type]:
     return [kind for group in groups for kind in group] if all(groups) else []
 
 
-def _checked(value: Any, default: object, field: str, *, schema: Mapping[str, Any], types: Sequence[type]) -> object:
+def _convert_value(
+    value: Any, default: object, field: str, *, schema: Mapping[str, Any], types: Sequence[type]
+) -> object:
     """Convert a value for a parameter and return it. Raises InvalidField if it has the wrong type.
 
     It must match ``schema`` if there is one. Otherwise it must have one of ``types`` or the type of ``default``.
@@ -142,16 +151,16 @@ def _checked(value: Any, default: object, field: str, *, schema: Mapping[str, An
     is_optional = fits(schema, None) if schema else type(None) in types
     readings = _find_readings(str(value), default, is_optional=is_optional) if isinstance(value, Typed) else [value]
     for reading in readings:
-        plain = _plain(reading, field)
-        if (type(default), type(plain)) in ((float, int), (list, tuple), (tuple, list)):
-            plain = type(default)(plain)  # type: ignore[call-arg]
-        is_valid = fits(schema, plain) if schema else _has_type(plain, default, types)
+        literal = _to_literal(reading, field)
+        if (type(default), type(literal)) in ((float, int), (list, tuple), (tuple, list)):
+            literal = type(default)(literal)  # type: ignore[call-arg]
+        is_valid = fits(schema, literal) if schema else _has_type(literal, default, types)
         if is_valid:
-            return plain
-    words = [_WORDS.get(kind, "left as it is") for kind in types or [type(default)]]
+            return literal
+    words = [_TYPE_NAMES.get(kind, "left as it is") for kind in types or [type(default)]]
     expected = meaning(schema) if schema else " or ".join(words)
     # Text with several readings is shown as it was typed, not as the result of one guess.
-    shown = str(value) if len(readings) > 1 else repr(_plain(readings[0], field))
+    shown = str(value) if len(readings) > 1 else repr(_to_literal(readings[0], field))
     raise InvalidField(f"must be {expected}, not {shown[:80]}", field=field)
 
 
@@ -168,14 +177,14 @@ def _find_readings(text: str, default: object, *, is_optional: bool) -> list[obj
         return [None]
     literals: list[object] = []
     with suppress(SyntaxError, ValueError, TypeError, RecursionError, MemoryError, InvalidField):
-        literals.append(_plain(ast.literal_eval(_JSON_WORDS.get(text, text)), ""))
+        literals.append(_to_literal(ast.literal_eval(_JSON_WORDS.get(text, text)), ""))
     readings = [text, *literals] if type(default) is str else [*literals, text]
     with suppress(ValueError):
         readings.append(int(text))  # leading zeros, as in 020, are a syntax error in Python
     return readings
 
 
-def _plain(value: Any, field: str) -> Any:
+def _to_literal(value: Any, field: str) -> Any:
     """Convert a value to built-in types whose ``repr`` is a reproducible Python literal.
 
     Raises InvalidField if that is impossible, as for a set, whose order changes from run to run.
@@ -183,9 +192,9 @@ def _plain(value: Any, field: str) -> Any:
     if hasattr(value, "tolist"):  # NumPy numbers and arrays
         value = value.tolist()
     if type(value) in (list, tuple):
-        return type(value)(_plain(item, field) for item in value)
+        return type(value)(_to_literal(item, field) for item in value)
     if isinstance(value, dict):
-        return {_plain(key, field): _plain(item, field) for key, item in value.items()}
+        return {_to_literal(key, field): _to_literal(item, field) for key, item in value.items()}
     if value is None or type(value) in (bool, int, str, bytes) or (type(value) is float and math.isfinite(value)):
         return value
     remedy = "give numbers, texts, bytes, True, False or None, or lists and dicts of them"

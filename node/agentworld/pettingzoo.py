@@ -54,7 +54,7 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         self._spaces = dict.fromkeys(agents, (action_space, observation_space))
         self._rounds, self._step_ms = rounds, step_ms
         self._strict = strict
-        self._seen: dict[str, Any] = {}
+        self._observations: dict[str, Any] = {}
         self._seed: int | None = None
         self._episode = self._round = 0
 
@@ -108,8 +108,8 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         self.world = World(self._modules, seed=f"{self._seed}/{self._episode}", strict=self._strict)
         self.agents, self._round = list(self.possible_agents), 0
         self._actors = dict(zip(self.agents, self.world.agents(self.agents), strict=True))
-        self._seen = {name: self.observe(name) for name in self.agents}
-        return self._seen, {name: {} for name in self.agents}
+        self._observations = {name: self.observe(name) for name in self.agents}
+        return self._observations, {name: {} for name in self.agents}
 
     def step(
         self, actions: Mapping[str, Any]
@@ -119,18 +119,20 @@ class WorldEnv(ParallelEnv):  # type: ignore[misc]  # PettingZoo is not installe
         The info of each agent that acted has its ``receipt``, which gives the reason if the action was refused. An
         agent that has left the world or was removed is terminated, and keeps its last observation.
         """
-        names, before = self.agents, self.world.height
-        meant = {name: found for name in names if (found := self.action(name, actions[name])) is not None}
+        names, previous_height = self.agents, self.world.height
+        chosen = {name: action for name in names if (action := self.action(name, actions[name])) is not None}
         receipts = self.world.step(
-            [self._actors[name].action(kind, **payload) for name, (kind, payload) in meant.items()], ms=self._step_ms
+            [self._actors[name].action(kind, **payload) for name, (kind, payload) in chosen.items()], ms=self._step_ms
         )
         infos: dict[str, dict[str, Any]] = {name: {} for name in names}
-        for name, receipt in zip(meant, receipts, strict=True):
+        for name, receipt in zip(chosen, receipts, strict=True):
             infos[name]["receipt"] = receipt
-        rewards = dict.fromkeys(names, 0.0) | dict(self.rewards(self.world.events(start=before + 1)))
-        left = {name: self.world.value(f"agent/{name}") is None for name in names}
-        observations = self._seen = {name: self._seen[name] if left[name] else self.observe(name) for name in names}
+        rewards = dict.fromkeys(names, 0.0) | dict(self.rewards(self.world.events(start=previous_height + 1)))
+        has_left = {name: self.world.value(f"agent/{name}") is None for name in names}
+        observations = self._observations = {
+            name: self._observations[name] if has_left[name] else self.observe(name) for name in names
+        }
         self._round += 1
         is_over = self._round >= self._rounds
-        self.agents = [] if is_over else [name for name in names if not left[name]]
-        return observations, rewards, left, dict.fromkeys(names, is_over), infos
+        self.agents = [] if is_over else [name for name in names if not has_left[name]]
+        return observations, rewards, has_left, dict.fromkeys(names, is_over), infos

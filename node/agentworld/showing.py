@@ -31,33 +31,33 @@ class Shown:
     """
 
     def __init__(self, chain: MemoryChain, port: int):
-        words = [sys.executable, "-m", "agentworld_node", "show", "-", "--port", str(port)]
+        command = [sys.executable, "-m", "agentworld_node", "show", "-", "--port", str(port)]
         # Start a new session, so that Ctrl-C in a notebook interrupts the cell but does not stop the page.
         self._process = subprocess.Popen(  # noqa: S603 - our own command, no shell
-            words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, start_new_session=True
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, start_new_session=True
         )
         self._closed = threading.Event()
-        self._thread = threading.Thread(target=self._hand_over, args=(chain,), name="show", daemon=True)
+        self._thread = threading.Thread(target=self._send_blocks, args=(chain,), name="show", daemon=True)
         self._thread.start()
         with cast("IO[bytes]", self._process.stdout) as out:
             self.url = out.readline().decode().strip().rpartition(" ")[2]
         if not self.url:
             self.close()
             raise NotAvailable("the world cannot be shown", remedy="`agentworld show` has said why on standard error")
-        atexit.register(self._linger)
+        atexit.register(self._close_at_exit)
 
     def __repr__(self) -> str:
         return self.url
 
     def close(self) -> None:
         """Stop serving the page, and wait for its process to exit."""
-        atexit.unregister(self._linger)
+        atexit.unregister(self._close_at_exit)
         self._closed.set()
         self._process.terminate()
         self._process.wait()
         self._thread.join()
 
-    def _linger(self) -> None:
+    def _close_at_exit(self) -> None:
         """Close the page at exit, but wait for Ctrl-C first if the program is a script in a terminal.
 
         A fast run would otherwise end before the user has opened a browser.
@@ -68,14 +68,14 @@ class Shown:
                 self._process.wait()
         self.close()
 
-    def _hand_over(self, chain: MemoryChain) -> None:
+    def _send_blocks(self, chain: MemoryChain) -> None:
         """Send the genesis and then each block to the child process, until the page is closed."""
-        count, messages = 0, [encode(chain.genesis)]
+        sent_blocks, messages = 0, [encode(chain.genesis)]
         # A broken pipe means that the child process has exited, and it has already printed the reason.
         with contextlib.suppress(BrokenPipeError), cast("IO[bytes]", self._process.stdin) as pipe:
             while not self._closed.wait(0 if messages else LOOK_SECONDS):
-                rest = memoryview(b"".join([len(message).to_bytes(4) + message for message in messages]))
-                while rest:
-                    rest = rest[pipe.write(rest) :]
-                messages = [encode(bundle) for bundle, *_ in chain.blocks[count : count + AT_ONCE]]
-                count += len(messages)
+                unsent = memoryview(b"".join([len(message).to_bytes(4) + message for message in messages]))
+                while unsent:
+                    unsent = unsent[pipe.write(unsent) :]
+                messages = [encode(bundle) for bundle, *_ in chain.blocks[sent_blocks : sent_blocks + AT_ONCE]]
+                sent_blocks += len(messages)

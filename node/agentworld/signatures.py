@@ -23,15 +23,15 @@ def payload_of(function: Callable[..., Any]) -> dict[str, Any] | None:
     if code is None or code.co_argcount + code.co_kwonlyargcount < 3:
         return None
     linecache.checkcache(code.co_filename)
-    around = inspect.unwrap(function).__globals__
+    namespace = inspect.unwrap(function).__globals__
     # NativeScript sets __source__
-    source = around.get("__source__") or "".join(linecache.getlines(code.co_filename, around))
+    source = namespace.get("__source__") or "".join(linecache.getlines(code.co_filename, namespace))
     with alone:
-        return _payloads(code.co_filename, source).get(code.co_firstlineno)
+        return _schemas_by_line(code.co_filename, source).get(code.co_firstlineno)
 
 
 @functools.lru_cache(maxsize=64)
-def _payloads(path: str, source: str | bytes) -> dict[int, dict[str, Any] | None]:
+def _schemas_by_line(path: str, source: str | bytes) -> dict[int, dict[str, Any] | None]:
     """Return the payload schema of each action rule in a script, by the line of the rule's first decorator."""
     tree = ast.parse(source)
     signatures = Signatures(Path(path).name, tree)

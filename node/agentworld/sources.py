@@ -36,18 +36,18 @@ def read_state(place: str, *, height: int | None, genesis_hash: str | None, buck
         check_hash(genesis_hash, field="genesis_hash")
     options = {"height": height, "genesis-hash": genesis_hash}
     if bucket or place.startswith("s3://"):
-        return _forked({"bucket": place, "region": region, **options})
+        return _read_with_fork_command({"bucket": place, "region": region, **options})
     if place and Path(place).is_dir():
-        return _forked({"source": place, **options})
+        return _read_with_fork_command({"source": place, **options})
     is_archive = Path(place).is_file()
     if not is_archive and not is_address(place):
         remedy = "give a node's address, a data folder or an archive"
         raise NotFound("there is no such folder or file", field="source", value=place, remedy=remedy)
-    reading = _read(Path(place) if is_archive else place, height, genesis_hash)
+    coroutine = _read_from_source(Path(place) if is_archive else place, height, genesis_hash)
     if not _has_event_loop():
-        return asyncio.run(reading)
+        return asyncio.run(coroutine)
     with ThreadPoolExecutor(1) as thread:  # asyncio.run needs its own thread if a loop is running, as in a notebook
-        return thread.submit(asyncio.run, reading).result()
+        return thread.submit(asyncio.run, coroutine).result()
 
 
 def _has_event_loop() -> bool:
@@ -57,35 +57,35 @@ def _has_event_loop() -> bool:
         return False
 
 
-async def _read(place: Path | str, height: int | None, genesis_hash: str | None) -> FirstState:
+async def _read_from_source(location: Path | str, height: int | None, genesis_hash: str | None) -> FirstState:
     """Read and verify the state from an archive (a Path) or from a node's address (a string)."""
-    async with AsyncExitStack() as opened:
+    async with AsyncExitStack() as stack:
         source: WorldSource
-        if isinstance(place, Path):
-            source = opened.enter_context(ArchiveSource(place))
+        if isinstance(location, Path):
+            source = stack.enter_context(ArchiveSource(location))
         else:
-            source = await opened.enter_async_context(GatewayClient(place))
+            source = await stack.enter_async_context(GatewayClient(location))
         return export_fork_state(await chain_at(source, await check_trusted(source, genesis_hash), height))
 
 
-def _forked(options: dict[str, object]) -> FirstState:
+def _read_with_fork_command(options: dict[str, object]) -> FirstState:
     """Read the state from a data directory or a bucket by running ``agentworld fork`` in a subprocess.
 
     Only the node package can read these formats. Errors of the subprocess are raised as the matching exceptions.
     """
-    with tempfile.TemporaryDirectory() as folder:
-        given = {**options, "as": "read-into-a-program", "data": Path(folder, "world"), "output": "json"}
-        words = [f"--{name}={value}" for name, value in given.items() if value is not None]
-        command = [sys.executable, "-P", "-m", "agentworld_node", "fork", *words]
-        ended = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
-        if not ended.returncode:
-            sys.stderr.write(ended.stderr)  # pass on its warnings
-            (file,) = Path(folder).glob("world/origin/*.state")
+    with tempfile.TemporaryDirectory() as temp_dir:
+        flags = {**options, "as": "read-into-a-program", "data": Path(temp_dir, "world"), "output": "json"}
+        arguments = [f"--{name}={value}" for name, value in flags.items() if value is not None]
+        command = [sys.executable, "-P", "-m", "agentworld_node", "fork", *arguments]
+        process = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+        if not process.returncode:
+            sys.stderr.write(process.stderr)  # pass on its warnings
+            (file,) = Path(temp_dir).glob("world/origin/*.state")
             return decode(FirstState, file.read_bytes(), limit=GENESIS_LIMIT)
-    last = ended.stderr.strip().rpartition("\n")[2]
-    if not last.startswith('{"error"'):  # not a structured error, for example a missing dependency
-        raise NotAvailable(f"agentworld fork has ended with {ended.returncode}: {last}", field="source")
-    error = json.loads(last)["error"]
+    last_line = process.stderr.strip().rpartition("\n")[2]
+    if not last_line.startswith('{"error"'):  # not a structured error, for example a missing dependency
+        raise NotAvailable(f"agentworld fork has ended with {process.returncode}: {last_line}", field="source")
+    error = json.loads(last_line)["error"]
     if error["code"] == VerificationFailed.code:
         raise VerificationFailed(
             error["message"], height=error["height"], cause_code=error["cause"], place=error.get("place")

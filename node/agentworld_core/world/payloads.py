@@ -43,27 +43,29 @@ def fits(schema: Mapping[str, Any], value: Any) -> bool:
     """Return whether a value matches a schema, including its limits and the items of a list or an object."""
     if "enum" in schema:
         # compare the types too, because 1 == True
-        return (type(value), value) in [(type(one), one) for one in schema["enum"]]
-    name = schema.get("type")
-    if type(name) is list:
+        return (type(value), value) in [(type(choice), choice) for choice in schema["enum"]]
+    type_name = schema.get("type")
+    if type(type_name) is list:
         if value is None:
             return True
-        name = name[0]
-    if name not in TYPES:
+        type_name = type_name[0]
+    if type_name not in TYPES:
         return True
-    kind, _, least, most, _, _ = TYPES[name]
-    if type(value) is not kind:
+    python_type, _, min_keyword, max_keyword, _, _ = TYPES[type_name]
+    if type(value) is not python_type:
         return False
-    if kind is int:
+    if python_type is int:
         size = value
-    elif least:
+    elif min_keyword:
         size = len(value)
     else:
         size = 0
-    if size < schema.get(least, size) or size > schema.get(most, size):
+    if size < schema.get(min_keyword, size) or size > schema.get(max_keyword, size):
         return False
-    inner = _inner(schema)
-    return not inner or all(fits(inner, item) for item in (value if kind is list else value.values()))
+    item_schema = _item_schema(schema)
+    return not item_schema or all(
+        fits(item_schema, item) for item in (value if python_type is list else value.values())
+    )
 
 
 def meaning(schema: Mapping[str, Any]) -> str:
@@ -72,23 +74,23 @@ def meaning(schema: Mapping[str, Any]) -> str:
     Returns an empty string if the schema allows any value.
     """
     if "enum" in schema:
-        return "one of " + ", ".join([str(one) for one in schema["enum"]])
-    name = schema.get("type")
-    if type(name) is list:
-        return meaning({**schema, "type": name[0]}) + " or null"
-    if name not in TYPES:
+        return "one of " + ", ".join([str(choice) for choice in schema["enum"]])
+    type_name = schema.get("type")
+    if type(type_name) is list:
+        return meaning({**schema, "type": type_name[0]}) + " or null"
+    if type_name not in TYPES:
         return ""
-    _, says, least, most, begins, ends = TYPES[name]
-    low, high = schema.get(least), schema.get(most)
+    _, text, min_keyword, max_keyword, prefix, unit = TYPES[type_name]
+    low, high = schema.get(min_keyword), schema.get(max_keyword)
     if low is not None:
-        says += f" {begins} {low}" + ("" if high in (None, low) else f" to {high}") + ends
+        text += f" {prefix} {low}" + ("" if high in (None, low) else f" to {high}") + unit
     elif high is not None:
-        says += f" of at most {high}{ends}"
-    inner = meaning(_inner(schema))
-    return f"{says}, each {inner}" if inner else says
+        text += f" of at most {high}{unit}"
+    item_text = meaning(_item_schema(schema))
+    return f"{text}, each {item_text}" if item_text else text
 
 
-def _inner(schema: Mapping[str, Any]) -> Mapping[str, Any]:
+def _item_schema(schema: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the schema for the items of a list or the values of an object, or an empty dict if there is none."""
-    inner = schema.get("items") or schema.get("additionalProperties")
-    return inner if type(inner) is dict else {}
+    item_schema = schema.get("items") or schema.get("additionalProperties")
+    return item_schema if type(item_schema) is dict else {}

@@ -386,8 +386,8 @@ PRICE = 1
 
 def test_without_an_engine_rules_are_tried_here_alone_which_is_said_once(different, monkeypatch):
     monkeypatch.setitem(sys.modules, "agentworld_sandbox", None)
-    comparison._scripts.cache_clear()
+    comparison._import_builder.cache_clear()
     with pytest.warns(UserWarning, match="rules are tried in this Python alone; to compare it with a world, install"):
         assert call(different.beat, {}).state == {"beats": 1}
     assert call(different.count, {}).state["found"]["names"][0] == 1
-    comparison._scripts.cache_clear()
+    comparison._import_builder.cache_clear()

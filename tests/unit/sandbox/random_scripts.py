@@ -7,7 +7,7 @@ import random
 from pathlib import Path
 from typing import Any
 
-from agentworld.testing import _world
+from agentworld.testing import _build_state
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.world.modules.sandbox import CallFailed
 from agentworld_core.world.modules.state_reader import StateReader
@@ -114,7 +114,7 @@ class Players:
         self._rows: dict[str, Any] = {f"k{number}": {"gold": number} for number in range(0, 40, 3)}
 
     def reader(self) -> StateReader:
-        return StateReader(_world({"players": self._rows}, {f"a{n}": [n % 3, n // 3] for n in range(9)}, {}, {}))
+        return StateReader(_build_state({"players": self._rows}, {f"a{n}": [n % 3, n // 3] for n in range(9)}, {}, {}))
 
     def keep(self, answer: dict[str, Any]) -> None:
         for place, row in answer.get("rows", {}).items():
