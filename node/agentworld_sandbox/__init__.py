@@ -1,4 +1,4 @@
-"""WebAssembly sandbox on wasmtime, behind the port of agentworld_core.world.modules.sandbox."""
+"""The wasmtime implementation of the core's Sandbox protocol, and the build of Python scripts into modules."""
 
 from agentworld_sandbox.sandbox import WasmSandbox
 

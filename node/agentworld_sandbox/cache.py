@@ -1,8 +1,10 @@
 """Disk cache of compiled modules.
 
-A native form is machine code. Only what this user has written may be run: the folder is ours alone (0700), a file must
-be ours, writable by no other user and begin with the hash of its key and contents. Whatever is not is removed and made
-again; the folder may be deleted at any time. A cache that fails costs time and never an answer.
+A cache entry is machine code, so we must load only files that the current user wrote. The directory has mode 0700. Each
+file must belong to the user, be writable by no other user, and start with a checksum of its key and content. Any other
+file is deleted, and the module is compiled again.
+
+The directory may be deleted at any time. A cache failure costs time, but never changes a result.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ _SUFFIX = ".native"
 
 
 class NativeCache:
-    """A folder of native forms of one engine, bounded in bytes: what was used longest ago goes first."""
+    """A directory of machine code for one engine configuration, with a size limit and LRU eviction."""
 
     def __init__(self, folder: Path, *, engine_id: str, limit_bytes: int):
         self._folder = folder
@@ -35,7 +37,11 @@ class NativeCache:
 
     @classmethod
     def open(cls, folder: Path, *, engine_id: str, limit_bytes: int) -> NativeCache | None:
-        """Returns the cache of a folder; what is there and cannot be ours is set aside, and None is going without."""
+        """Open the cache in a directory, or return None if no cache can be used there.
+
+        If the existing path is unusable, for example because another user owns it, it is renamed and a new directory is
+        tried.
+        """
         for is_first_attempt in (True, False):
             try:
                 return cls(folder, engine_id=engine_id, limit_bytes=limit_bytes)
@@ -47,7 +53,7 @@ class NativeCache:
         return None
 
     def get(self, artifact: str) -> bytes | None:
-        """Returns the native form of an artifact, or None; a file that cannot be trusted is removed."""
+        """Return the cached machine code for a module hash, or None. A damaged or untrusted file is deleted."""
         path = self._path(artifact)
         try:
             content = _read_trusted(path)
@@ -58,7 +64,7 @@ class NativeCache:
             return None
         head = len(_MAGIC) + 32
         if content is not None and content[:head] == _MAGIC + self._seal(artifact, content[head:]):
-            with contextlib.suppress(OSError):  # only the order of removal depends on it
+            with contextlib.suppress(OSError):  # the modification time only orders the eviction
                 os.utime(path)
             return content[head:]
         _log.warning("the native form of module %s is damaged or not ours, it is made again", artifact)
@@ -66,7 +72,10 @@ class NativeCache:
         return None
 
     def put(self, artifact: str, form: bytes) -> None:
-        """Keeps a native form, when it fits and the disk allows it."""
+        """Store a module's machine code, evicting older entries if necessary.
+
+        Code that exceeds the size limit is skipped, and disk errors are only logged.
+        """
         content = _MAGIC + self._seal(artifact, form) + form
         if len(content) > self._limit:
             return
@@ -77,25 +86,27 @@ class NativeCache:
             _log.warning("cannot keep the native form of module %s: %s", artifact, error)
 
     def drop(self, artifact: str) -> None:
-        """Removes a native form."""
-        with contextlib.suppress(OSError):  # what stays is checked again when it is read
+        """Delete a module's cache entry, if possible."""
+        with contextlib.suppress(OSError):  # a file that remains is checked again when it is read
             self._path(artifact).unlink()
 
     def _path(self, artifact: str) -> Path:
         return self._folder / f"{artifact}.{self._engine_id[:16]}{_SUFFIX}"
 
     def _seal(self, artifact: str, form: bytes) -> bytes:
+        """Return a digest that binds machine code to its module hash and to the engine configuration."""
         return digest(f"{artifact} {self._engine_id}\n".encode() + digest(form))
 
     def _write(self, path: Path, content: bytes) -> None:
-        # Not synced: a file that a crash has torn does not have the hash that it begins with.
+        # No fsync is needed, because a file that was torn by a crash fails its checksum.
         with atomic_writer(path, mode=0o600, durable=False) as file:
             file.write(content)
 
     def _make_room(self, size: int) -> None:
+        """Delete the least recently used files until ``size`` more bytes fit within the limit."""
         files = []
         for entry in os.scandir(self._folder):
-            with contextlib.suppress(FileNotFoundError):  # another node of this folder was faster
+            with contextlib.suppress(FileNotFoundError):  # another node that shares the directory has deleted it
                 files.append((entry.stat(follow_symlinks=False), entry.path))
         files.sort(key=lambda item: (item[0].st_mtime_ns, item[1]))
         total = sum(item[0].st_size for item in files)
@@ -108,7 +119,11 @@ class NativeCache:
 
 
 def _own(folder: Path) -> None:
-    """Makes the folder ours alone; what was in one that others could write to is removed first."""
+    """Create the cache directory if necessary, restrict it to the current user, and delete temporary files.
+
+    If its mode was not 0700, all files are deleted, because another user may have written them. Raises InvalidField if
+    the directory cannot be used.
+    """
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         status = folder.lstat()
@@ -131,7 +146,7 @@ def _own(folder: Path) -> None:
 
 
 def _read_trusted(path: Path) -> bytes | None:
-    """Returns the contents of a regular file that no other user can have written, None for any other."""
+    """Return a file's content, or None unless it is a regular file that only the current user can have written."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     with open(descriptor, "rb") as file:
         status = os.fstat(descriptor)

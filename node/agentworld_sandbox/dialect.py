@@ -1,6 +1,8 @@
-"""Python as the interpreter of rules knows it: what it lacks is written in another way, or refused with a sentence.
+"""Bridge the differences between Python and MicroPython, the interpreter inside rule modules.
 
-All changes stay within their line, so that errors name the line of the script.
+``check`` and ``check_library`` reject code that MicroPython cannot run, or would run differently, with an error that
+names the line and a remedy. ``adapt`` rewrites some unsupported syntax into equivalent code. No rewrite adds or removes
+a line, so errors at run time name the right line of the user's script.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from agentworld_core.world.modules.rule_schema import Signatures, rules_for_acti
 _NOT_HERE = "rules see only the state and what happens in the world"
 _CHANCE = "use agentworld.chance: every node must draw the same number"
 _TIME = "use action.time_ms or every_beat: every node must see the same time"
+# The remedy for each module that scripts commonly try to import. The empty name stands for a relative import.
 _MODULES = {
     "": "write the name of the file without dots", "agentworld": "import what rules need from agentworld itself",
     "enum": "use constants: RED = 1", "re": "use the methods of str", "decimal": "use integers",
@@ -34,13 +37,15 @@ _OTHER_NAMES = {
     "agentworld.migrations": "_migrations",
     "agentworld.tracebacks": "_tracebacks",
 }
-"""Of modules, whose names have no dots there."""
+"""The flat names under which MicroPython finds these modules, because the build has no packages."""
+# The remedy for each built-in function that rules must not call.
 _CALLS = {
     "id": "compare with `is`: an address says nothing in a world",
     "hash": "use the value itself: Python gives another number in each run",
     **dict.fromkeys(("compile", "eval", "exec", "globals", "locals", "__import__"), "write the code out"),
     **dict.fromkeys(("input", "open"), _NOT_HERE),
 }
+# For each unsupported type of syntax node: its keyword and the remedy.
 _SYNTAX: dict[str, tuple[str, str]] = {
     "Match": ("match", "use if and elif"),
     "Global": ("global", "put it into the state: nothing else is kept from one call to the next"),
@@ -57,19 +62,22 @@ _NAMES = frozenset({*dir(builtins), "__file__"}) - {
     "UnicodeTranslateError", "aiter", "anext", "ascii", "copyright", "credits", "exit", "help", "license", "quit",
     "slice", "vars", *(name for name in dir(builtins) if name.endswith("Warning")),
 }  # fmt: skip
-"""What Python names by itself and rules have, too."""
+"""The built-in names that rules can use."""
 _ATTRIBUTES = frozenset({
     "__cause__", "__code__", "__context__", "__defaults__", "__doc__", "__module__", "__qualname__", "__traceback__",
 })  # fmt: skip
-"""What objects have in Python and not in rules."""
+"""Attributes that objects have in CPython but not in MicroPython."""
+# Special methods that MicroPython never calls.
 _NOT_CALLED = frozenset({
     "__bytes__", "__ceil__", "__class_getitem__", "__del__", "__floor__", "__getattribute__", "__index__",
     "__init_subclass__", "__round__", "__set_name__", "__trunc__",
 })  # fmt: skip
+# The remedies for names in ``typing`` that our stub of that module cannot imitate.
 _NOT_TYPES = {
     "NamedTuple": "use namedtuple of collections, or a dataclass",
     **dict.fromkeys(("get_args", "get_origin", "get_type_hints"), "rules do not read annotations"),
 }
+# For each rule decorator: the number of arguments that the rule gets, their description, and their usual names.
 _RULES = {
     "on": (2, "the state and the action", "state, action"),
     "on_event": (2, "the state and the event", "state, event"),
@@ -83,7 +91,10 @@ _ESCAPE = re.compile(rb"\\(?:N\{([^}]*)\}|.)", re.DOTALL)
 
 
 def parsed(name: str, source: bytes) -> tuple[bytes, ast.Module]:
-    """Returns a script as the interpreter takes it, UTF-8 with plain ends of lines, and its syntax tree."""
+    """Return a script's source as UTF-8 with Unix line endings, and its syntax tree.
+
+    Raises InvalidField, naming the line, if the source is not valid UTF-8 or not valid Python.
+    """
     try:
         text = source.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
@@ -105,16 +116,16 @@ def parsed(name: str, source: bytes) -> tuple[bytes, ast.Module]:
 
 
 def _deep_line(text: str) -> int:
-    """Returns where a script that is nested too deeply for the parser becomes so, which Python does not say.
+    """Return the line at which a script becomes too deeply nested for the parser, whose error has no line.
 
-    It is the end of the shortest beginning that is whole and too deep. This looks for it by halves, and from each
-    middle on to the next line at which a beginning is whole.
+    This is a binary search for the shortest prefix of the script that is both syntactically complete and too deep. If
+    the prefix at a midpoint is incomplete, the search tries the following lines until one is complete.
     """
     hidden = _TEXT_OR_COMMENT.sub(lambda found: b"\n" * found[0].count(b"\n"), text.encode())
     lines, ends, depth = text.split("\n"), list[int](), 0
     for number, line in enumerate(hidden.split(b"\n"), 1):
         depth += sum(map(line.count, (b"(", b"[", b"{"))) - sum(map(line.count, (b")", b"]", b"}")))
-        if not depth:  # inside of brackets nothing is whole
+        if not depth:  # a prefix that ends inside brackets cannot be complete
             ends.append(number)
     low, high, found = 0, len(ends) - 1, len(lines)
     while low < high:
@@ -134,7 +145,7 @@ def _deep_line(text: str) -> int:
 
 
 def _is_deep(lines: list[str]) -> bool | None:
-    """Tells whether lines are nested too deeply; None where they are no whole script."""
+    """Return whether the lines are nested too deeply for the parser, or None if they are not a complete script."""
     try:
         ast.parse("\n".join(lines))
     except SyntaxError:
@@ -145,7 +156,10 @@ def _is_deep(lines: list[str]) -> bool | None:
 
 
 def too_long(name: str, text: bytes) -> tuple[int, InvalidField]:
-    """Returns how long the longest part of a script is that the interpreter may jump over, and the error for it."""
+    """Return the length of a file's longest branch or loop, and an error that blames it for a bytecode overflow.
+
+    MicroPython limits the distance of a jump, and does not report which construct exceeded it.
+    """
     places, (_, tree) = _Edits(text), parsed(name, text)
     jumps = (ast.If, ast.For, ast.While, ast.Try, ast.With, ast.IfExp, ast.BoolOp, ast.Compare)
     found = [node for node in ast.walk(tree) if isinstance(node, jumps)]
@@ -154,7 +168,7 @@ def too_long(name: str, text: bytes) -> tuple[int, InvalidField]:
 
 
 def imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
-    """Yields the modules that a script imports, with the line."""
+    """Yield the name and the line of each module that a file imports, using MicroPython's names for our modules."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
@@ -164,7 +178,7 @@ def imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
 
 
 def no_module(name: str, line: int, module: str) -> InvalidField:
-    """Returns the error for a module that rules cannot import."""
+    """Return the error for a module that rules cannot import, with a remedy that fits the module."""
     first = module.split(".", maxsplit=1)[0]
     remedy = f"put {module}.py beside the script"
     if first in sys.stdlib_module_names:
@@ -184,7 +198,10 @@ def _check_breakpoints(name: str, tree: ast.Module) -> None:
 
 
 def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
-    """Raises InvalidField for the first line that the interpreter would not run, or run in another way than Python."""
+    """Raise InvalidField if a script uses anything that MicroPython cannot run, or would run differently from CPython.
+
+    ``name`` is the file name for the error. ``native`` allows ``breakpoint()``.
+    """
     for node in ast.walk(tree):
         kind = type(node).__name__
         if kind in _SYNTAX:
@@ -213,9 +230,9 @@ def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
 
 
 def _check_bases(name: str, tree: ast.Module) -> None:
-    """Raises InvalidField for the first class whose methods the interpreter would look for in another order.
+    """Raise InvalidField for the first class whose method resolution order would differ in MicroPython.
 
-    It goes through a base with all of its bases, then through the next one, and so does super().
+    MicroPython searches the bases depth-first instead of using C3 linearization, and so does its ``super()``.
     """
     known: dict[str, type] = {}
     callers = set[str]()
@@ -238,9 +255,9 @@ def _check_bases(name: str, tree: ast.Module) -> None:
 
 
 def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]) -> None:
-    """Raises InvalidField for the first thing that a script uses of Python's library and rules do not have.
+    """Raise InvalidField if a script uses a standard library name or keyword argument that our subset lacks.
 
-    ``library`` gives the syntax tree of our part of a module of Python.
+    ``library`` returns the syntax tree of our replacement for a module, or None if that module is not to be checked.
     """
     bound: dict[str, tuple[str, str]] = {}
     for node in ast.walk(tree):
@@ -250,7 +267,7 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
             bound |= {alias.asname or alias.name: (node.module, alias.name) for alias in node.names}
             for alias in node.names:
                 _find(name, node, (node.module, alias.name), library)
-    for node in ast.walk(tree):  # what has the same name as a module is something else
+    for node in ast.walk(tree):  # a variable with the same name as an import may shadow it
         if isinstance(node, ast.arg) or (isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)):
             bound.pop(node.arg if isinstance(node, ast.arg) else node.id, None)
     used = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute | ast.Call)]
@@ -273,7 +290,10 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
 def _find(
     name: str, node: ast.expr | ast.stmt, place: tuple[str, str], library: Callable[[str], ast.Module | None]
 ) -> ast.stmt | None:
-    """Returns what defines a part of Python's library, None where that is not known."""
+    """Return the statement of our library that defines ``(module, member)``, or None if it cannot be determined.
+
+    Raises InvalidField if we have the module but it lacks that member.
+    """
     module, part = place
     tree = library(module)
     if tree is None or part in ("", "*"):
@@ -286,7 +306,7 @@ def _find(
 
 
 def _defined(node: ast.stmt) -> list[str]:
-    """Returns the names that a statement gives to something."""
+    """Return the names that a statement defines, imports or assigns."""
     if isinstance(node, ast.FunctionDef | ast.ClassDef):
         return [node.name]
     if isinstance(node, ast.ImportFrom | ast.Import):
@@ -295,7 +315,7 @@ def _defined(node: ast.stmt) -> list[str]:
 
 
 def _check_parameters(name: str, function: ast.FunctionDef) -> None:
-    """Raises InvalidField for a rule that cannot be called with what it is given."""
+    """Raise InvalidField if a rule's signature cannot accept the arguments that its decorator will pass."""
     for decorator in function.decorator_list:
         called = decorator.func if isinstance(decorator, ast.Call) else None
         if len(function.decorator_list) > 1 or not isinstance(called, ast.Name) or called.id not in _RULES:
@@ -319,7 +339,10 @@ def _names_table(call: ast.expr) -> bool:
 
 
 def _check_names(name: str, tree: ast.Module) -> None:
-    """Raises InvalidField for the first name that the script uses and gives to nothing, which would fail in a call."""
+    """Raise InvalidField for the first name that the script uses but never defines, which would fail at run time.
+
+    Scopes are ignored, and so are annotations, which MicroPython does not evaluate. A star import disables the check.
+    """
     known, used, unread = set(_NAMES), list[ast.Name](), set[int]()
     for node in ast.walk(tree):
         if isinstance(node, ast.Name):
@@ -346,9 +369,10 @@ def _check_names(name: str, tree: ast.Module) -> None:
 
 
 class _Edits:
-    """Changes of a text at places that the syntax tree names by line and column.
+    """A list of edits to source code, addressed by byte offsets into the original and applied together.
 
-    Comments are left out: a module is public, and a mark that is looked for must not be found in them.
+    Comments are always removed, because a module's source is public. They are also blanked out in the working copy, so
+    that a search for a token does not find it in a comment.
     """
 
     def __init__(self, text: bytes) -> None:
@@ -357,7 +381,7 @@ class _Edits:
             self._lines.append(self._lines[-1] + len(line) + 1)
         self._edits: list[tuple[int, int, int, bytes]] = []
         for token in tokenize.generate_tokens(io.StringIO(text.decode()).readline):
-            if token.type == tokenize.COMMENT:  # it goes to the end of its line
+            if token.type == tokenize.COMMENT:  # a comment extends to the end of its line
                 size, end = len(token.string.encode()), self._lines[token.start[0]] - 1
                 self.put(end - size, b"", instead=size)
                 text = text[: end - size] + b" " * size + text[end:]
@@ -367,45 +391,47 @@ class _Edits:
                 self._spell_out(found.start(3), found[3])
 
     def _spell_out(self, start: int, text: bytes) -> None:
-        """Writes numbers for the names of characters, as in ``DEGREE SIGN``."""
+        """Replace named escapes in a string literal, such as the one for ``DEGREE SIGN``, with their code points."""
         for escape in _ESCAPE.finditer(text):
             if escape[1]:
                 number = f"\\U{ord(unicodedata.lookup(escape[1].decode())):08x}"
                 self.put(start + escape.start(), number.encode(), instead=len(escape[0]))
 
     def start(self, node: ast.expr | ast.stmt | ast.arg) -> int:
+        """Return the byte offset at which a node starts."""
         return self._lines[node.lineno - 1] + node.col_offset
 
     def end(self, node: ast.expr | ast.stmt | ast.arg) -> int:
+        """Return the byte offset just after a node."""
         return self._lines[(node.end_lineno or node.lineno) - 1] + (node.end_col_offset or 0)
 
     def put(self, at: int, new: bytes, *, instead: int = 0) -> None:
-        """Puts text before a place; of what begins at the same place, what was put first comes first."""
+        """Insert text at an offset, replacing ``replaces`` bytes. Insertions at the same offset keep their order."""
         self._edits.append((at, len(self._edits) + 1, instead, new))
 
     def close(self, at: int, new: bytes) -> None:
-        """Puts text behind what ends at a place; what was put last comes first."""
+        """Insert closing text at an offset. At the same offset, later insertions come first, so that brackets nest."""
         self._edits.append((at, -len(self._edits) - 1, 0, new))
 
     def add_argument(self, call: ast.Call, new: bytes) -> None:
-        """Puts an argument behind those that a call has."""
+        """Append an argument to a call."""
         last = max([self.end(one) for one in (*call.args, *(word.value for word in call.keywords))], default=0)
         end = self.end(call) - 1
         self.close(end, new if b"," in self._text[last:end] else b", " + new)
 
     def before(self, at: int, mark: bytes) -> int:
-        """Returns where a mark stands last before a place."""
+        """Return the offset of the last occurrence of ``token`` before ``offset``."""
         return self._text.rindex(mark, 0, at)
 
     def behind(self, at: int, mark: bytes) -> int:
-        """Returns where a mark stands first from a place on."""
+        """Return the offset of the first occurrence of ``token`` at or after ``offset``."""
         return self._text.index(mark, at)
 
     def done(self) -> bytes:
-        """Returns the changed text."""
+        """Apply all edits, and return the new source."""
         parts, last = [], 0
         for at, _, instead, new in sorted(self._edits):
-            if at < last:  # within something that was replaced
+            if at < last:  # this edit is inside a range that was replaced
                 continue
             parts += [self._text[last:at], new]
             last = at + instead
@@ -413,6 +439,7 @@ class _Edits:
 
 
 def _spread(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> None:
+    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_spread(([a, _Star(b)]))``."""
     stars = [element for element in node.elts if isinstance(element, ast.Starred)]
     if not stars or isinstance(getattr(node, "ctx", None), ast.Store):
         return
@@ -424,7 +451,10 @@ def _spread(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> None:
 
 
 def _field(node: ast.AnnAssign) -> str:
-    """Returns the name of a field as library/dataclasses.py reads it, with a comma; nothing for what is no field."""
+    """Return a class's field as an entry of the ``__annotations__`` tuple that library/dataclasses.py reads.
+
+    The entry is a quoted name and a comma. It is empty for a ClassVar, which is not a field.
+    """
     kind = ast.unparse(node.annotation).strip("'\"").partition("[")[0].rpartition(".")[2]
     if kind == "ClassVar":
         return ""
@@ -435,7 +465,7 @@ def _field(node: ast.AnnAssign) -> str:
 
 
 def _formatted(node: ast.JoinedStr, values: list[str], owner: str) -> str:
-    """Returns an f-string as the text for format(), and adds what it formats to the values."""
+    """Convert an f-string to a template for ``str.format``, and append the source of its arguments to ``values``."""
     parts = []
     for part in node.values:
         if isinstance(part, ast.Constant):
@@ -450,7 +480,7 @@ def _formatted(node: ast.JoinedStr, values: list[str], owner: str) -> str:
 
 
 def _outside_of_formats(tree: ast.AST, owner: str) -> Iterator[tuple[ast.AST, str]]:
-    """Yields a node and all within, but for what stands in f-strings, each with the name of the class around it."""
+    """Walk a syntax tree without entering f-strings, and yield each node with the name of its enclosing class."""
     waiting = deque([(tree, owner)])
     while waiting:
         node, owner = waiting.popleft()
@@ -461,7 +491,7 @@ def _outside_of_formats(tree: ast.AST, owner: str) -> Iterator[tuple[ast.AST, st
 
 
 def _private(edits: _Edits, node: ast.AST) -> int | None:
-    """Returns where a name like ``__gold`` begins, which in Python belongs to its class alone; None for all else."""
+    """Return the offset of a node's name if it needs private name mangling, as ``__gold`` does, or else None."""
     if isinstance(node, ast.Attribute):
         name, at = node.attr, edits.end(node) - len(node.attr.encode())
     elif isinstance(node, ast.Name):
@@ -476,7 +506,7 @@ def _private(edits: _Edits, node: ast.AST) -> int | None:
 
 
 def _say_payloads(edits: _Edits, tree: ast.Module) -> None:
-    """Tells ``@on(…)`` what the payload of a rule is, which the interpreter does not read from annotations."""
+    """Add each rule's schema to its ``@on`` call as ``payload=``, because MicroPython does not keep annotations."""
     signatures = Signatures("", tree)
     for rule, call in rules_for_actions(tree):
         if payload := signatures.payload(rule):
@@ -484,10 +514,11 @@ def _say_payloads(edits: _Edits, tree: ast.Module) -> None:
 
 
 def adapted(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
-    """Returns a script without its comments, and with other words for what the interpreter does not know.
+    """Return the source without comments, and with the syntax that MicroPython lacks rewritten.
 
-    These are f-strings, ``[*a]``, ``{**a}``, ``def f(a, /)``, private names, the fields of a dataclass and names of
-    characters. ``owner`` is the class around an expression.
+    This covers f-strings, ``[*a]``, ``{**a}``, ``def f(a, /)``, private name mangling, the fields of dataclasses and
+    named character escapes. If the source is an expression from an f-string, ``owner`` is the name of its enclosing
+    class.
     """
     edits = _Edits(text)
     _say_payloads(edits, tree)

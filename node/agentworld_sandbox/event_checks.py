@@ -1,4 +1,4 @@
-"""Build-time checks of the event kinds that a script spells out: as a string, a constant or an f-string."""
+"""Build-time checks of the event kinds that a script writes as a string, a constant or an f-string."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class UnknownEventWarning(UserWarning):
 
 
 def check_emits(name: str, tree: ast.Module) -> None:
-    """Raise InvalidField for an ``emit`` whose kind a world would reject each time that the line runs."""
+    """Raise InvalidField for an ``emit`` whose kind is invalid or reserved, so that the call would always fail."""
     for call, kind in _find_kinds(tree, "emit"):
         argument = call.argument(0, "kind")
         shown = ast.unparse(argument) if isinstance(argument, ast.JoinedStr) else repr(kind)
@@ -92,10 +92,10 @@ def _is_valid_pattern(pattern: str) -> bool:
 
 
 def _find_kinds(tree: ast.Module, function: str) -> Iterator[tuple[ScriptCall, str]]:
-    """Yield each certain call of a function whose kind is known well enough to check it, together with that kind.
+    """Yield each definite call of a rule API function whose kind is known well enough to check, with that kind.
 
-    In an f-string that spells out its first word, a letter stands for each field. A field in the first word could
-    contain a dot, which would make an underscore after it valid.
+    In an f-string whose first word is literal, each field is replaced by a letter. Other f-strings are skipped: a field
+    in the first word could contain a dot, which would make an underscore after it valid.
     """
     for call in find_calls(tree, function):
         argument, kind = call.argument(0, "kind"), call.text(0, "kind")

@@ -1,6 +1,7 @@
-"""The two functions that a module may import: they read the world of the call that runs on this thread.
+"""The host functions ``read`` and ``scan``, through which a module reads the world's state.
 
-They go through wasmtime's C interface: its Python classes take 30 us for each call, this takes 3.
+Each function finds the current call in a thread-local variable. They are registered through wasmtime's C API, which
+costs 3 microseconds per call, compared with 30 through its Python classes.
 """
 
 from __future__ import annotations
@@ -23,11 +24,18 @@ _Callback = ctypes.CFUNCTYPE(c_size_t, c_void_p, c_void_p, c_void_p, c_size_t)
 _NO_FINALIZER = ctypes.cast(0, ctypes.CFUNCTYPE(None, c_void_p))
 _running = threading.local()
 _TAKEN_OF_KEY = MAX_KEY_BYTES + 1
-"""More changes no answer, and no fuel pays for it."""
+"""Only this many bytes of a key are copied.
+
+More could not change the result, and would be work that no fuel pays for.
+"""
 
 
 class WorldAccess:
-    """What the module of one call reads, what it has cost, and why that ended the call."""
+    """The host side of one module call: it serves the module's reads and charges fuel for them.
+
+    Creating an instance makes it the current call of this thread. ``charged`` is the fuel used by reads so far.
+    ``stopped`` is the exception with which a read aborted the call, if any.
+    """
 
     __slots__ = ("_context", "_fuel", "_memory", "_size", "_view", "_world", "charged", "stopped")
 
@@ -42,11 +50,14 @@ class WorldAccess:
         _running.access = self
 
     def begin(self, context: Any, memory: Any) -> None:
-        """Says where the memory is; before that, nothing can be read."""
+        """Attach the instance's memory, given as wasmtime C handles. Until then, any access to the memory traps."""
         self._context, self._memory = context, memory
 
     def read(self, at: int, size: int, into: int, room: int) -> int:
-        """Writes the value of a key into the memory and returns its size; only that when there is no room, or -1."""
+        """Look up the key at ``key_address``, and return the size of its value, or -1 if the key does not exist.
+
+        The value is copied to ``buffer`` in the module's memory only if it fits into ``capacity`` bytes.
+        """
         self._charge(READ_FUEL)
         self._reach(at + size)
         value = self._world.read(self._key(at, size))
@@ -59,7 +70,10 @@ class WorldAccess:
         return length
 
     def scan(self, at: int, size: int, end: int, end_size: int, into: int, room: int) -> int:
-        """Writes a list of keys and values into the memory and returns its size; only that when there is no room."""
+        """Read a page of state entries between two keys, and return the size of the encoded list of keys and values.
+
+        The list is copied to ``buffer`` in the module's memory only if it fits into ``capacity`` bytes.
+        """
         self._charge(READ_FUEL)
         self._reach(max(at + size, end + end_size))
         page, count = self._world.scan(self._key(at, size), self._key(end, end_size), min(room, PAGE_BYTES))
@@ -78,7 +92,10 @@ class WorldAccess:
             raise CallFailed("out_of_fuel", "the call has read more than its fuel pays for")
 
     def _reach(self, end: int) -> None:
-        """Looks again how large the memory is where something lies behind what is known."""
+        """Ensure that our view of the module's memory extends to the offset ``end``, or raise CallFailed.
+
+        The memory may have grown since the view was created, so the view is refreshed if it is too short.
+        """
         if end <= self._size:
             return
         if self._memory is not None:
@@ -90,7 +107,7 @@ class WorldAccess:
 
 
 class _Nothing:
-    """The world of a call that is given none."""
+    """A stand-in for the world in calls that may not read it. Every read fails the call."""
 
     def read(self, _key: bytes) -> bytes | None:
         raise CallFailed("trap", "the module is given nothing here")
@@ -103,12 +120,13 @@ _NOTHING = _Nothing()
 
 
 def forget() -> None:
-    """Lets go of the memory of the last call on this thread, which is that of another one soon."""
+    """Drop this thread's reference to the finished call, because another instance will reuse its memory."""
     _running.access = None
 
 
 def _answer(name: str, count: int) -> Any:
-    kind, end = c_uint32 * (4 * count), 4 * count  # a value has 16 bytes
+    """Wrap the WorldAccess method ``name``, which takes ``count`` i32 arguments, in a C callback for wasmtime."""
+    kind, end = c_uint32 * (4 * count), 4 * count  # each wasmtime value has 16 bytes, or four uint32
     ask = getattr(WorldAccess, name)
 
     def call(_env: Any, _caller: Any, values: int, _count: Any) -> int:
@@ -116,7 +134,7 @@ def _answer(name: str, count: int) -> Any:
         try:
             numbers = kind.from_address(values)
             numbers[0] = ask(access, *numbers[0:end:4])
-        except BaseException as error:  # noqa: BLE001 - none may pass through the engine
+        except BaseException as error:  # noqa: BLE001 - no exception may unwind through wasmtime
             access.stopped = error
             return ctypes.cast(native.wasmtime_trap_new(b"stopped", 7), c_void_p).value or 0
         return 0
@@ -128,7 +146,7 @@ _ANSWERS = {name: _answer(name, count) for name, count in HOST_FUNCTIONS.items()
 
 
 def address_of(pointer: Any) -> int:
-    """Returns the address that a pointer or a function of ctypes has."""
+    """Return the address of a ctypes pointer or function as an integer, or 0 for a null pointer."""
     return ctypes.cast(pointer, c_void_p).value or 0
 
 
@@ -137,11 +155,15 @@ _QUICK = use_wasmtime(
     [sizeof(kind) for kind in (native.wasmtime_instance_t, native.wasmtime_extern_t, native.wasmtime_val_raw_t)],
     lambda name: address_of(getattr(dll, name)),
 )
-"""What answers in calls that the native package makes, and calls the function that is its data in all others."""
+"""The address of the Rust extension's host callback, or None if the extension cannot be used.
+
+It serves the reads of calls that the extension makes. For all other calls, it forwards to the Python callback that is
+registered as its data pointer.
+"""
 
 
 def give_world(linker: wasmtime.Linker) -> None:
-    """Defines the functions for all modules that are linked."""
+    """Define the host functions in a linker, so that every module that it links can import them."""
     i32 = wasmtime.ValType.i32()
     for name, count in HOST_FUNCTIONS.items():
         kind = wasmtime.FuncType([i32] * count, [i32])

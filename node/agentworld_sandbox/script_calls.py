@@ -11,10 +11,10 @@ from agentworld_core.dataclass import dataclass
 
 @dataclass(frozen=True)
 class ScriptCall:
-    """One call, with the string constants of its file.
+    """A call of a rule API function in a script, together with the string constants of its file.
 
-    ``is_certain`` is false if the name may refer to another function, such as one of the script's own. A description
-    includes such a call, but a check must not reject it.
+    ``is_certain`` is false if the name may refer to another function, such as one of the script's own. The module's
+    description includes such a call, but a check must not reject it.
     """
 
     node: ast.Call
@@ -22,13 +22,13 @@ class ScriptCall:
     is_certain: bool
 
     def argument(self, position: int, keyword: str) -> ast.expr | None:
-        """Return an argument, whether it is passed by position or by keyword."""
+        """Return an argument, whether it is passed by position or by keyword, or None if it is absent."""
         if position < len(self.node.args):
             return self.node.args[position]
         return next((word.value for word in self.node.keywords if word.arg == keyword), None)
 
     def text(self, position: int, keyword: str) -> str | None:
-        """Return an argument that is a string or a constant, or None if it is computed or absent."""
+        """Return the value of an argument that is a string literal or a string constant, or else None."""
         match self.argument(position, keyword):
             case ast.Constant(value=str(text)):
                 return text
@@ -38,7 +38,7 @@ class ScriptCall:
 
 
 def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
-    """Yield each call in a file that may be one of a function of ``agentworld``."""
+    """Yield each call in a file that may be a call of the named function of ``agentworld``."""
     bindings = _count_bindings(tree)
     imported = set[str]()
     for node in ast.walk(tree):
@@ -46,7 +46,7 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
             imported |= {f"{one.asname or one.name}.{function}" for one in node.names if one.name == "agentworld"}
         elif isinstance(node, ast.ImportFrom) and node.module == "agentworld":
             imported |= {one.asname or function for one in node.names if one.name in (function, "*")}
-    spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may pass it on
+    spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may re-export it
     constants = {name: value for name, value in _string_constants(tree) if bindings[name] == 1}
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and (spelling := ast.unparse(node.func)) in spellings:
@@ -59,7 +59,7 @@ def is_aliased(tree: ast.Module, function: str) -> bool:
     imported = [one for node in nodes if isinstance(node, ast.ImportFrom) for one in node.names]
     if any(one.name == function and one.asname not in (None, function) for one in imported):
         return True
-    # Another file of the script may pass the function on, so every imported module counts.
+    # Another file of the script may re-export the function, so every imported module counts.
     modules = [one.asname or one.name for node in nodes if isinstance(node, ast.Import) for one in node.names]
     spellings = {f"{module}.{function}" for module in modules}
     if any(one.name in (function, "*") for one in imported):
@@ -84,6 +84,7 @@ def _count_bindings(tree: ast.Module) -> Counter[str]:
 
 
 def _string_constants(tree: ast.Module) -> Iterator[tuple[str, str]]:
+    """Yield the name and the value of each top-level assignment of a string literal."""
     for node in tree.body:
         match node:
             case ast.Assign(targets=[ast.Name(id=name)], value=ast.Constant(value=str(text))):

@@ -1,8 +1,8 @@
-"""Watchdog: interrupt the module calls that have a timeout.
+"""Interrupt module calls that exceed their timeout, using wasmtime's epoch interruption.
 
-Wasmtime compares a counter, the epoch, with the deadline of each call. The watchdog advances the counter. Each call has
-its own deadline in ticks, so one call's timeout never ends another call. A process that was suspended for a while loses
-one tick and not all of them.
+Wasmtime compares a counter, the epoch, with the deadline of each call. The watchdog advances the counter once per tick.
+Each call has its own deadline in ticks, so one call's timeout never ends another call. If the process is suspended for
+a while, a call loses only one tick.
 """
 
 from __future__ import annotations
@@ -13,12 +13,13 @@ from collections.abc import Callable
 TICK_MS = 100
 NO_DEADLINE = 2**62
 _SPARE_TICKS = 20
-"""The thread outlives the last deadline by this many ticks. A run of speculative calls shares one ``arm``, and starting
-a thread for every block would be wasteful."""
+"""The thread outlives the last deadline by this many ticks. A batch of speculative calls shares one ``arm``, and
+starting a thread for every block would be wasteful.
+"""
 
 
 class Watchdog:
-    """A thread that ticks for as long as a call with a timeout may be running."""
+    """A thread that calls ``tick`` every TICK_MS for as long as a call with a timeout may be running."""
 
     def __init__(self, *, tick: Callable[[], None]):
         self._tick = tick
@@ -26,7 +27,10 @@ class Watchdog:
         self._ticks_left = 0
 
     def arm(self, timeout_ms: int | None) -> int:
-        """Return the deadline in ticks for a call that starts now. Without a timeout, the call is never interrupted."""
+        """Keep the thread ticking for a call that starts now, and return the call's deadline in ticks.
+
+        Without a timeout, the call is never interrupted.
+        """
         if timeout_ms is None:
             return NO_DEADLINE
         ticks = timeout_ms // TICK_MS + 2  # round up, and allow for a first tick that comes immediately
