@@ -65,7 +65,7 @@ class _LoadedScript:
     def __init__(self, path: Path, source: bytes | None, scripts: Any) -> None:
         """Load the script, or raise its build or import error. ``source``, if given, replaces the file's content."""
         module_id = scripts.module_id_of(path.name)
-        files = scripts.files_of(module_id, path.name, source or path.read_bytes(), path.parent, native=True)
+        files = scripts.collect_files(module_id, path.name, source or path.read_bytes(), path.parent, native=True)
         used = [path.parent / name for _, name, _ in files if name[0] != "<"]
         self._contents = {file: file.read_bytes() for file in used}
         self._scripts = scripts

@@ -26,17 +26,17 @@ _MAGIC = b"agentworld native 1\n"
 _SUFFIX = ".native"
 
 
-class NativeCache:
+class MachineCodeCache:
     """A directory of machine code for one engine configuration, with a size limit and LRU eviction."""
 
-    def __init__(self, folder: Path, *, engine_id: str, limit_bytes: int):
-        self._folder = folder
+    def __init__(self, directory: Path, *, engine_id: str, limit_bytes: int):
+        self._directory = directory
         self._engine_id = engine_id
-        self._limit = limit_bytes
-        _own(folder)
+        self._limit_bytes = limit_bytes
+        _secure_directory(directory)
 
     @classmethod
-    def open(cls, folder: Path, *, engine_id: str, limit_bytes: int) -> NativeCache | None:
+    def open(cls, directory: Path, *, engine_id: str, limit_bytes: int) -> MachineCodeCache | None:
         """Open the cache in a directory, or return None if no cache can be used there.
 
         If the existing path is unusable, for example because another user owns it, it is renamed and a new directory is
@@ -44,12 +44,12 @@ class NativeCache:
         """
         for is_first_attempt in (True, False):
             try:
-                return cls(folder, engine_id=engine_id, limit_bytes=limit_bytes)
+                return cls(directory, engine_id=engine_id, limit_bytes=limit_bytes)
             except InvalidField as error:
                 _log.warning("the native forms of modules cannot be kept there: %s", error)
             if is_first_attempt:
                 with contextlib.suppress(OSError):
-                    folder.rename(folder.with_name(f"{folder.name}.aside-{os.urandom(4).hex()}"))
+                    directory.rename(directory.with_name(f"{directory.name}.aside-{os.urandom(4).hex()}"))
         return None
 
     def get(self, artifact: str) -> bytes | None:
@@ -62,25 +62,25 @@ class NativeCache:
         except OSError as error:
             _log.warning("cannot read the native form of module %s: %s", artifact, error)
             return None
-        head = len(_MAGIC) + 32
-        if content is not None and content[:head] == _MAGIC + self._seal(artifact, content[head:]):
+        header_bytes = len(_MAGIC) + 32
+        if content is not None and content[:header_bytes] == _MAGIC + self._checksum(artifact, content[header_bytes:]):
             with contextlib.suppress(OSError):  # the modification time only orders the eviction
                 os.utime(path)
-            return content[head:]
+            return content[header_bytes:]
         _log.warning("the native form of module %s is damaged or not ours, it is made again", artifact)
         self.drop(artifact)
         return None
 
-    def put(self, artifact: str, form: bytes) -> None:
+    def put(self, artifact: str, machine_code: bytes) -> None:
         """Store a module's machine code, evicting older entries if necessary.
 
         Code that exceeds the size limit is skipped, and disk errors are only logged.
         """
-        content = _MAGIC + self._seal(artifact, form) + form
-        if len(content) > self._limit:
+        content = _MAGIC + self._checksum(artifact, machine_code) + machine_code
+        if len(content) > self._limit_bytes:
             return
         try:
-            self._make_room(len(content))
+            self._evict(len(content))
             self._write(self._path(artifact), content)
         except OSError as error:
             _log.warning("cannot keep the native form of module %s: %s", artifact, error)
@@ -91,58 +91,58 @@ class NativeCache:
             self._path(artifact).unlink()
 
     def _path(self, artifact: str) -> Path:
-        return self._folder / f"{artifact}.{self._engine_id[:16]}{_SUFFIX}"
+        return self._directory / f"{artifact}.{self._engine_id[:16]}{_SUFFIX}"
 
-    def _seal(self, artifact: str, form: bytes) -> bytes:
+    def _checksum(self, artifact: str, machine_code: bytes) -> bytes:
         """Return a digest that binds machine code to its module hash and to the engine configuration."""
-        return digest(f"{artifact} {self._engine_id}\n".encode() + digest(form))
+        return digest(f"{artifact} {self._engine_id}\n".encode() + digest(machine_code))
 
     def _write(self, path: Path, content: bytes) -> None:
         # No fsync is needed, because a file that was torn by a crash fails its checksum.
         with atomic_writer(path, mode=0o600, durable=False) as file:
             file.write(content)
 
-    def _make_room(self, size: int) -> None:
+    def _evict(self, size: int) -> None:
         """Delete the least recently used files until ``size`` more bytes fit within the limit."""
         files = []
-        for entry in os.scandir(self._folder):
+        for entry in os.scandir(self._directory):
             with contextlib.suppress(FileNotFoundError):  # another node that shares the directory has deleted it
                 files.append((entry.stat(follow_symlinks=False), entry.path))
         files.sort(key=lambda item: (item[0].st_mtime_ns, item[1]))
         total = sum(item[0].st_size for item in files)
         for status, path in files:
-            if total + size <= self._limit:
+            if total + size <= self._limit_bytes:
                 return
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
             total -= status.st_size
 
 
-def _own(folder: Path) -> None:
+def _secure_directory(directory: Path) -> None:
     """Create the cache directory if necessary, restrict it to the current user, and delete temporary files.
 
     If its mode was not 0700, all files are deleted, because another user may have written them. Raises InvalidField if
     the directory cannot be used.
     """
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        status = folder.lstat()
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        status = directory.lstat()
         if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid():
             raise InvalidField(
                 "must be a folder of the user who runs the node: machine code is read from it",
                 field="cache_folder",
-                value=folder,
+                value=directory,
             )
         if stat.S_IMODE(status.st_mode) != 0o700:
-            folder.chmod(0o700)
-            for entry in list(os.scandir(folder)):
+            directory.chmod(0o700)
+            for entry in list(os.scandir(directory)):
                 os.unlink(entry.path)
-        for leftover in folder.glob(".*"):
+        for leftover in directory.glob(".*"):
             with contextlib.suppress(FileNotFoundError):
                 leftover.unlink()
     except OSError as error:
-        says = f"cannot be used: {reason_of(error)}"
-        raise InvalidField(says, field="cache_folder", value=folder, remedy=remedy_of(error)) from error
+        message = f"cannot be used: {reason_of(error)}"
+        raise InvalidField(message, field="cache_folder", value=directory, remedy=remedy_of(error)) from error
 
 
 def _read_trusted(path: Path) -> bytes | None:

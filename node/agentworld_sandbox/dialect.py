@@ -21,17 +21,17 @@ from collections.abc import Callable, Iterator
 from agentworld_core.errors import InvalidField
 from agentworld_core.world.modules.rule_schema import Signatures, rules_for_actions, script_error
 
-_NOT_HERE = "rules see only the state and what happens in the world"
-_CHANCE = "use agentworld.chance: every node must draw the same number"
-_TIME = "use action.time_ms or every_beat: every node must see the same time"
+_IO_REMEDY = "rules see only the state and what happens in the world"
+_RANDOM_REMEDY = "use agentworld.chance: every node must draw the same number"
+_TIME_REMEDY = "use action.time_ms or every_beat: every node must see the same time"
 # The remedy for each module that scripts commonly try to import. The empty name stands for a relative import.
-_MODULES = {
+_IMPORT_REMEDIES = {
     "": "write the name of the file without dots", "agentworld": "import what rules need from agentworld itself",
     "enum": "use constants: RED = 1", "re": "use the methods of str", "decimal": "use integers",
-    "random": _CHANCE, "secrets": _CHANCE, "uuid": "use action.id", "time": _TIME, "datetime": _TIME,
-    **dict.fromkeys(("asyncio", "io", "logging", "os", "pathlib", "socket", "subprocess", "threading"), _NOT_HERE),
+    "random": _RANDOM_REMEDY, "secrets": _RANDOM_REMEDY, "uuid": "use action.id", "time": _TIME_REMEDY, "datetime": _TIME_REMEDY,
+    **dict.fromkeys(("asyncio", "io", "logging", "os", "pathlib", "socket", "subprocess", "threading"), _IO_REMEDY),
 }  # fmt: skip
-_OTHER_NAMES = {
+_MODULE_ALIASES = {
     "collections.abc": "typing",
     "agentworld_core.world.payloads": "_payloads",
     "agentworld.migrations": "_migrations",
@@ -39,21 +39,21 @@ _OTHER_NAMES = {
 }
 """The flat names under which MicroPython finds these modules, because the build has no packages."""
 # The remedy for each built-in function that rules must not call.
-_CALLS = {
+_FORBIDDEN_CALLS = {
     "id": "compare with `is`: an address says nothing in a world",
     "hash": "use the value itself: Python gives another number in each run",
     **dict.fromkeys(("compile", "eval", "exec", "globals", "locals", "__import__"), "write the code out"),
-    **dict.fromkeys(("input", "open"), _NOT_HERE),
+    **dict.fromkeys(("input", "open"), _IO_REMEDY),
 }
 # For each unsupported type of syntax node: its keyword and the remedy.
-_SYNTAX: dict[str, tuple[str, str]] = {
+_UNSUPPORTED_SYNTAX: dict[str, tuple[str, str]] = {
     "Match": ("match", "use if and elif"),
     "Global": ("global", "put it into the state: nothing else is kept from one call to the next"),
     **dict.fromkeys(("AsyncFunctionDef", "AsyncFor", "AsyncWith", "Await"), ("async", "use a plain function")),
     "TryStar": ("except*", "use except"),
     "TypeAlias": ("type", "write NAME = ..."),
 }
-_NAMES = frozenset({*dir(builtins), "__file__"}) - {
+_BUILT_IN_NAMES = frozenset({*dir(builtins), "__file__"}) - {
     "BaseExceptionGroup", "BlockingIOError", "BrokenPipeError", "BufferError", "ChildProcessError",
     "ConnectionAbortedError", "ConnectionError", "ConnectionRefusedError", "ConnectionResetError", "EnvironmentError",
     "ExceptionGroup", "FileExistsError", "FileNotFoundError", "FloatingPointError", "IOError", "InterruptedError",
@@ -63,22 +63,22 @@ _NAMES = frozenset({*dir(builtins), "__file__"}) - {
     "slice", "vars", *(name for name in dir(builtins) if name.endswith("Warning")),
 }  # fmt: skip
 """The built-in names that rules can use."""
-_ATTRIBUTES = frozenset({
+_UNSUPPORTED_ATTRIBUTES = frozenset({
     "__cause__", "__code__", "__context__", "__defaults__", "__doc__", "__module__", "__qualname__", "__traceback__",
 })  # fmt: skip
 """Attributes that objects have in CPython but not in MicroPython."""
 # Special methods that MicroPython never calls.
-_NOT_CALLED = frozenset({
+_UNSUPPORTED_METHODS = frozenset({
     "__bytes__", "__ceil__", "__class_getitem__", "__del__", "__floor__", "__getattribute__", "__index__",
     "__init_subclass__", "__round__", "__set_name__", "__trunc__",
 })  # fmt: skip
 # The remedies for names in ``typing`` that our stub of that module cannot imitate.
-_NOT_TYPES = {
+_TYPING_REMEDIES = {
     "NamedTuple": "use namedtuple of collections, or a dataclass",
     **dict.fromkeys(("get_args", "get_origin", "get_type_hints"), "rules do not read annotations"),
 }
 # For each rule decorator: the number of arguments that the rule gets, their description, and their usual names.
-_RULES = {
+_RULE_SIGNATURES = {
     "on": (2, "the state and the action", "state, action"),
     "on_event": (2, "the state and the event", "state, event"),
     "every_beat": (1, "the state", "state"),
@@ -86,11 +86,11 @@ _RULES = {
 }
 
 
-_TEXT_OR_COMMENT = re.compile(rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:\\.|(?!\2).)*)\2|\#[^\n]*""", re.DOTALL)
+_STRING_OR_COMMENT = re.compile(rb"""(\b[a-zA-Z]{1,2})?(\"{3}|'{3}|"|')((?:\\.|(?!\2).)*)\2|\#[^\n]*""", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(?:N\{([^}]*)\}|.)", re.DOTALL)
 
 
-def parsed(name: str, source: bytes) -> tuple[bytes, ast.Module]:
+def parse(name: str, source: bytes) -> tuple[bytes, ast.Module]:
     """Return a script's source as UTF-8 with Unix line endings, and its syntax tree.
 
     Raises InvalidField, naming the line, if the source is not valid UTF-8 or not valid Python.
@@ -110,41 +110,43 @@ def parsed(name: str, source: bytes) -> tuple[bytes, ast.Module]:
     except SyntaxError as error:
         raise script_error(name, error.lineno or 1, error.msg, "correct the line") from None
     except (RecursionError, MemoryError):
-        what = "too much in one expression, or too many elif"
-        raise script_error(name, _deep_line(text), what, "give a part of it a name, in a line before") from None
+        problem = "too much in one expression, or too many elif"
+        raise script_error(
+            name, _find_too_deep_line(text), problem, "give a part of it a name, in a line before"
+        ) from None
     return text.encode(), tree
 
 
-def _deep_line(text: str) -> int:
+def _find_too_deep_line(text: str) -> int:
     """Return the line at which a script becomes too deeply nested for the parser, whose error has no line.
 
     This is a binary search for the shortest prefix of the script that is both syntactically complete and too deep. If
     the prefix at a midpoint is incomplete, the search tries the following lines until one is complete.
     """
-    hidden = _TEXT_OR_COMMENT.sub(lambda found: b"\n" * found[0].count(b"\n"), text.encode())
+    code_only = _STRING_OR_COMMENT.sub(lambda found: b"\n" * found[0].count(b"\n"), text.encode())
     lines, ends, depth = text.split("\n"), list[int](), 0
-    for number, line in enumerate(hidden.split(b"\n"), 1):
+    for number, line in enumerate(code_only.split(b"\n"), 1):
         depth += sum(map(line.count, (b"(", b"[", b"{"))) - sum(map(line.count, (b")", b"]", b"}")))
         if not depth:  # a prefix that ends inside brackets cannot be complete
             ends.append(number)
     low, high, found = 0, len(ends) - 1, len(lines)
     while low < high:
         middle = (low + high) // 2
-        for at in range(middle, high):
-            deep = _is_deep(lines[: ends[at]])
+        for index in range(middle, high):
+            deep = _is_too_deep(lines[: ends[index]])
             if deep is not None:
                 break
         else:
             high = middle
             continue
         if deep:
-            high, found = middle, ends[at]
+            high, found = middle, ends[index]
         else:
-            low = at + 1
+            low = index + 1
     return found
 
 
-def _is_deep(lines: list[str]) -> bool | None:
+def _is_too_deep(lines: list[str]) -> bool | None:
     """Return whether the lines are nested too deeply for the parser, or None if they are not a complete script."""
     try:
         ast.parse("\n".join(lines))
@@ -155,38 +157,40 @@ def _is_deep(lines: list[str]) -> bool | None:
     return False
 
 
-def too_long(name: str, text: bytes) -> tuple[int, InvalidField]:
+def find_longest_construct(name: str, text: bytes) -> tuple[int, InvalidField]:
     """Return the length of a file's longest branch or loop, and an error that blames it for a bytecode overflow.
 
     MicroPython limits the distance of a jump, and does not report which construct exceeded it.
     """
-    places, (_, tree) = _Edits(text), parsed(name, text)
+    offsets, (_, tree) = _Edits(text), parse(name, text)
     jumps = (ast.If, ast.For, ast.While, ast.Try, ast.With, ast.IfExp, ast.BoolOp, ast.Compare)
-    found = [node for node in ast.walk(tree) if isinstance(node, jumps)]
-    length, line = max([(places.end(node) - places.start(node), -node.lineno) for node in found], default=(0, -1))
+    constructs = [node for node in ast.walk(tree) if isinstance(node, jumps)]
+    length, line = max(
+        [(offsets.end(node) - offsets.start(node), -node.lineno) for node in constructs], default=(0, -1)
+    )
     return length, script_error(name, -line, "what begins here is too long", "put parts of it into functions")
 
 
-def imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
+def find_imports(tree: ast.Module) -> Iterator[tuple[str, int]]:
     """Yield the name and the line of each module that a file imports, using MicroPython's names for our modules."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             module = "." * node.level + (node.module or "")
-            yield _OTHER_NAMES.get(module, module), node.lineno
+            yield _MODULE_ALIASES.get(module, module), node.lineno
 
 
-def no_module(name: str, line: int, module: str) -> InvalidField:
+def import_error(name: str, line: int, module: str) -> InvalidField:
     """Return the error for a module that rules cannot import, with a remedy that fits the module."""
-    first = module.split(".", maxsplit=1)[0]
+    package = module.split(".", maxsplit=1)[0]
     remedy = f"put {module}.py beside the script"
-    if first in sys.stdlib_module_names:
+    if package in sys.stdlib_module_names:
         remedy = (
             "of Python they have collections, copy, dataclasses, functools, itertools, json, math, bisect, heapq, "
             "statistics and typing"
         )
-    return script_error(name, line, f"rules cannot import {module}", _MODULES.get(first, remedy))
+    return script_error(name, line, f"rules cannot import {module}", _IMPORT_REMEDIES.get(package, remedy))
 
 
 def _check_breakpoints(name: str, tree: ast.Module) -> None:
@@ -204,19 +208,19 @@ def check(name: str, tree: ast.Module, *, native: bool = False) -> None:
     """
     for node in ast.walk(tree):
         kind = type(node).__name__
-        if kind in _SYNTAX:
-            what, remedy = _SYNTAX[kind]
-            raise script_error(name, node.lineno, f"rules have no {what}", remedy)  # type: ignore[attr-defined]
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in _CALLS:
-            raise script_error(name, node.lineno, f"rules have no {node.func.id}()", _CALLS[node.func.id])
+        if kind in _UNSUPPORTED_SYNTAX:
+            problem, remedy = _UNSUPPORTED_SYNTAX[kind]
+            raise script_error(name, node.lineno, f"rules have no {problem}", remedy)  # type: ignore[attr-defined]
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in _FORBIDDEN_CALLS:
+            raise script_error(name, node.lineno, f"rules have no {node.func.id}()", _FORBIDDEN_CALLS[node.func.id])
         if isinstance(node, ast.FormattedValue) and node.conversion == ord("a"):
             raise script_error(name, node.lineno, "an f-string of rules has no !a", "write !r")
         if isinstance(node, ast.FunctionDef):
             _check_parameters(name, node)
-            if node.name in _NOT_CALLED:
-                what = f"the interpreter of rules does not call {node.name}()"
-                raise script_error(name, node.lineno, what, "give the method a name of its own, and call it")
-        if isinstance(node, ast.Attribute) and node.attr in _ATTRIBUTES:
+            if node.name in _UNSUPPORTED_METHODS:
+                problem = f"the interpreter of rules does not call {node.name}()"
+                raise script_error(name, node.lineno, problem, "give the method a name of its own, and call it")
+        if isinstance(node, ast.Attribute) and node.attr in _UNSUPPORTED_ATTRIBUTES:
             raise script_error(name, node.lineno, f"rules have no .{node.attr}", "say it in another way")
         if isinstance(node, ast.ClassDef) and node.keywords:
             raise script_error(name, node.lineno, "classes of rules take no more than their bases", "use a decorator")
@@ -234,24 +238,26 @@ def _check_bases(name: str, tree: ast.Module) -> None:
 
     MicroPython searches the bases depth-first instead of using C3 linearization, and so does its ``super()``.
     """
-    known: dict[str, type] = {}
-    callers = set[str]()
+    classes: dict[str, type] = {}
+    super_callers = set[str]()
     for node in tree.body:
         if not isinstance(node, ast.ClassDef):
             continue
-        bases = [known[base.id] for base in node.bases if isinstance(base, ast.Name) and base.id in known]
+        bases = [classes[base.id] for base in node.bases if isinstance(base, ast.Name) and base.id in classes]
         if any(isinstance(part, ast.Name) and part.id == "super" for part in ast.walk(node)):
-            callers.add(node.name)
+            super_callers.add(node.name)
         try:
-            known[node.name] = made = type(node.name, tuple(bases), {})
+            classes[node.name] = model = type(node.name, tuple(bases), {})
         except TypeError as error:
-            what = str(error).partition("\n")[0]
-            raise script_error(name, node.lineno, what, "put the bases into another order") from None
-        order = list(dict.fromkeys(one for base in bases for one in base.__mro__ if one is not object))
-        goes_on = any(one.__name__ in callers for base in bases[:-1] for one in base.__mro__)
-        if goes_on or order != list(made.__mro__[1:-1]):
-            what = f"methods of {node.name} would be looked for in another order than in Python"
-            raise script_error(name, node.lineno, what, "give it one base, and keep the others in its attributes")
+            problem = str(error).partition("\n")[0]
+            raise script_error(name, node.lineno, problem, "put the bases into another order") from None
+        order = list(dict.fromkeys(ancestor for base in bases for ancestor in base.__mro__ if ancestor is not object))
+        needs_cooperative_super = any(
+            ancestor.__name__ in super_callers for base in bases[:-1] for ancestor in base.__mro__
+        )
+        if needs_cooperative_super or order != list(model.__mro__[1:-1]):
+            problem = f"methods of {node.name} would be looked for in another order than in Python"
+            raise script_error(name, node.lineno, problem, "give it one base, and keep the others in its attributes")
 
 
 def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Module | None]) -> None:
@@ -259,53 +265,53 @@ def check_library(name: str, tree: ast.Module, library: Callable[[str], ast.Modu
 
     ``library`` returns the syntax tree of our replacement for a module, or None if that module is not to be checked.
     """
-    bound: dict[str, tuple[str, str]] = {}
+    imported: dict[str, tuple[str, str]] = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
-            bound |= {alias.asname or alias.name: (alias.name, "") for alias in node.names}
+            imported |= {alias.asname or alias.name: (alias.name, "") for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
-            bound |= {alias.asname or alias.name: (node.module, alias.name) for alias in node.names}
+            imported |= {alias.asname or alias.name: (node.module, alias.name) for alias in node.names}
             for alias in node.names:
-                _find(name, node, (node.module, alias.name), library)
+                _find_definition(name, node, (node.module, alias.name), library)
     for node in ast.walk(tree):  # a variable with the same name as an import may shadow it
         if isinstance(node, ast.arg) or (isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)):
-            bound.pop(node.arg if isinstance(node, ast.arg) else node.id, None)
-    used = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute | ast.Call)]
-    for node in sorted(used, key=lambda node: node.lineno):
-        what = node.func if isinstance(node, ast.Call) else node
-        place = bound.get(what.id) if isinstance(what, ast.Name) else None
-        if isinstance(what, ast.Attribute) and isinstance(what.value, ast.Name):
-            module, part = bound.get(what.value.id, ("", "-"))
-            place = None if part else (module, what.attr)
-        found = _find(name, node, place, library) if place else None
-        if not isinstance(node, ast.Call) or not isinstance(found, ast.FunctionDef) or found.args.kwarg:
+            imported.pop(node.arg if isinstance(node, ast.arg) else node.id, None)
+    references = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute | ast.Call)]
+    for node in sorted(references, key=lambda node: node.lineno):
+        target = node.func if isinstance(node, ast.Call) else node
+        member = imported.get(target.id) if isinstance(target, ast.Name) else None
+        if isinstance(target, ast.Attribute) and isinstance(target.value, ast.Name):
+            module, imported_member = imported.get(target.value.id, ("", "-"))
+            member = None if imported_member else (module, target.attr)
+        definition = _find_definition(name, node, member, library) if member else None
+        if not isinstance(node, ast.Call) or not isinstance(definition, ast.FunctionDef) or definition.args.kwarg:
             continue
-        takes = {one.arg for one in (*found.args.args, *found.args.kwonlyargs)}
+        accepted = {parameter.arg for parameter in (*definition.args.args, *definition.args.kwonlyargs)}
         for keyword in node.keywords:
-            if keyword.arg and keyword.arg not in takes:
-                what_is_not = f"{found.name}() of rules has no {keyword.arg}="
-                raise script_error(name, node.lineno, what_is_not, "leave it out, or write a function of your own")
+            if keyword.arg and keyword.arg not in accepted:
+                problem = f"{definition.name}() of rules has no {keyword.arg}="
+                raise script_error(name, node.lineno, problem, "leave it out, or write a function of your own")
 
 
-def _find(
-    name: str, node: ast.expr | ast.stmt, place: tuple[str, str], library: Callable[[str], ast.Module | None]
+def _find_definition(
+    name: str, node: ast.expr | ast.stmt, member: tuple[str, str], library: Callable[[str], ast.Module | None]
 ) -> ast.stmt | None:
     """Return the statement of our library that defines ``(module, member)``, or None if it cannot be determined.
 
     Raises InvalidField if we have the module but it lacks that member.
     """
-    module, part = place
+    module, member_name = member
     tree = library(module)
-    if tree is None or part in ("", "*"):
+    if tree is None or member_name in ("", "*"):
         return None
-    found = {name: one for one in tree.body for name in _defined(one)}
-    if part not in found and ("__getattr__" not in found or part in _NOT_TYPES):
-        remedy = _NOT_TYPES.get(part, "write a function of your own")
-        raise script_error(name, node.lineno, f"rules have no {part} of {module}", remedy)
-    return found.get(part)
+    definitions = {name: statement for statement in tree.body for name in _defined_names(statement)}
+    if member_name not in definitions and ("__getattr__" not in definitions or member_name in _TYPING_REMEDIES):
+        remedy = _TYPING_REMEDIES.get(member_name, "write a function of your own")
+        raise script_error(name, node.lineno, f"rules have no {member_name} of {module}", remedy)
+    return definitions.get(member_name)
 
 
-def _defined(node: ast.stmt) -> list[str]:
+def _defined_names(node: ast.stmt) -> list[str]:
     """Return the names that a statement defines, imports or assigns."""
     if isinstance(node, ast.FunctionDef | ast.ClassDef):
         return [node.name]
@@ -318,24 +324,26 @@ def _check_parameters(name: str, function: ast.FunctionDef) -> None:
     """Raise InvalidField if a rule's signature cannot accept the arguments that its decorator will pass."""
     for decorator in function.decorator_list:
         called = decorator.func if isinstance(decorator, ast.Call) else None
-        if len(function.decorator_list) > 1 or not isinstance(called, ast.Name) or called.id not in _RULES:
+        if len(function.decorator_list) > 1 or not isinstance(called, ast.Name) or called.id not in _RULE_SIGNATURES:
             continue
-        count, given, names = _RULES[called.id]
-        if called.id == "migration" and _names_table(decorator):
-            count, given, names = 3, "the state, a key and a row", "state, key, row"
-        takes = function.args
-        most = len(takes.posonlyargs) + len(takes.args)
-        requires_more = most - len(takes.defaults) > count or None in takes.kw_defaults
+        count, description, names = _RULE_SIGNATURES[called.id]
+        if called.id == "migration" and _has_table_argument(decorator):
+            count, description, names = 3, "the state, a key and a row", "state, key, row"
+        parameters = function.args
+        positional_count = len(parameters.posonlyargs) + len(parameters.args)
+        requires_more = positional_count - len(parameters.defaults) > count or None in parameters.kw_defaults
         too_many = requires_more and called.id != "on"  # the further parameters of an action's rule are its fields
-        too_few = most < count and not takes.vararg
+        too_few = positional_count < count and not parameters.vararg
         if too_many or too_few:
-            what = f"{function.name}() is called with {given}"
-            raise script_error(name, function.lineno, what, f"write def {function.name}({names})")
+            problem = f"{function.name}() is called with {description}"
+            raise script_error(name, function.lineno, problem, f"write def {function.name}({names})")
 
 
-def _names_table(call: ast.expr) -> bool:
+def _has_table_argument(call: ast.expr) -> bool:
     """Return whether a call of ``migration`` has the argument ``table``."""
-    return isinstance(call, ast.Call) and (len(call.args) > 1 or any(word.arg == "table" for word in call.keywords))
+    return isinstance(call, ast.Call) and (
+        len(call.args) > 1 or any(keyword.arg == "table" for keyword in call.keywords)
+    )
 
 
 def _check_names(name: str, tree: ast.Module) -> None:
@@ -343,27 +351,27 @@ def _check_names(name: str, tree: ast.Module) -> None:
 
     Scopes are ignored, and so are annotations, which MicroPython does not evaluate. A star import disables the check.
     """
-    known, used, unread = set(_NAMES), list[ast.Name](), set[int]()
+    defined, used, in_annotations = set(_BUILT_IN_NAMES), list[ast.Name](), set[int]()
     for node in ast.walk(tree):
         if isinstance(node, ast.Name):
             if isinstance(node.ctx, ast.Load):
                 used.append(node)
             else:
-                known.add(node.id)
+                defined.add(node.id)
         elif isinstance(node, ast.FunctionDef | ast.ClassDef | ast.ExceptHandler):
-            known.add(node.name or "")
+            defined.add(node.name or "")
         elif isinstance(node, ast.alias):
-            known.add((node.asname or node.name).split(".")[0])
+            defined.add((node.asname or node.name).split(".")[0])
         elif isinstance(node, ast.arg):
-            known.add(node.arg)
+            defined.add(node.arg)
         for annotation in (getattr(node, "annotation", None), getattr(node, "returns", None)):
-            unread.update(map(id, ast.walk(annotation) if annotation else ()))
-    wrong = [node for node in used if node.id not in known and id(node) not in unread]
-    if wrong and "*" not in known:
-        first = min(wrong, key=lambda node: (node.lineno, node.col_offset))
-        likely = difflib.get_close_matches(first.id, known, 1)
-        remedy = f"did you mean {likely[0]}?" if likely else "give it a value, or import it"
-        if first.id in (*_RULES, "chance", "emit", "refuse", "start"):
+            in_annotations.update(map(id, ast.walk(annotation) if annotation else ()))
+    undefined = [node for node in used if node.id not in defined and id(node) not in in_annotations]
+    if undefined and "*" not in defined:
+        first = min(undefined, key=lambda node: (node.lineno, node.col_offset))
+        suggestions = difflib.get_close_matches(first.id, defined, 1)
+        remedy = f"did you mean {suggestions[0]}?" if suggestions else "give it a value, or import it"
+        if first.id in (*_RULE_SIGNATURES, "chance", "emit", "refuse", "start"):
             remedy = f"write from agentworld import {first.id}"
         raise script_error(name, first.lineno, f"there is no {first.id}", remedy)
 
@@ -376,81 +384,83 @@ class _Edits:
     """
 
     def __init__(self, text: bytes) -> None:
-        self._lines = [0]
+        self._line_offsets = [0]
         for line in text.split(b"\n"):
-            self._lines.append(self._lines[-1] + len(line) + 1)
+            self._line_offsets.append(self._line_offsets[-1] + len(line) + 1)
         self._edits: list[tuple[int, int, int, bytes]] = []
         for token in tokenize.generate_tokens(io.StringIO(text.decode()).readline):
             if token.type == tokenize.COMMENT:  # a comment extends to the end of its line
-                size, end = len(token.string.encode()), self._lines[token.start[0]] - 1
-                self.put(end - size, b"", instead=size)
+                size, end = len(token.string.encode()), self._line_offsets[token.start[0]] - 1
+                self.insert(end - size, b"", replaces=size)
                 text = text[: end - size] + b" " * size + text[end:]
         self._text = text
-        for found in _TEXT_OR_COMMENT.finditer(text):
-            if found[2] and not set((found[1] or b"").lower()) & set(b"rb"):
-                self._spell_out(found.start(3), found[3])
+        for match in _STRING_OR_COMMENT.finditer(text):
+            if match[2] and not set((match[1] or b"").lower()) & set(b"rb"):
+                self._replace_named_escapes(match.start(3), match[3])
 
-    def _spell_out(self, start: int, text: bytes) -> None:
+    def _replace_named_escapes(self, start: int, text: bytes) -> None:
         """Replace named escapes in a string literal, such as the one for ``DEGREE SIGN``, with their code points."""
         for escape in _ESCAPE.finditer(text):
             if escape[1]:
                 number = f"\\U{ord(unicodedata.lookup(escape[1].decode())):08x}"
-                self.put(start + escape.start(), number.encode(), instead=len(escape[0]))
+                self.insert(start + escape.start(), number.encode(), replaces=len(escape[0]))
 
     def start(self, node: ast.expr | ast.stmt | ast.arg) -> int:
         """Return the byte offset at which a node starts."""
-        return self._lines[node.lineno - 1] + node.col_offset
+        return self._line_offsets[node.lineno - 1] + node.col_offset
 
     def end(self, node: ast.expr | ast.stmt | ast.arg) -> int:
         """Return the byte offset just after a node."""
-        return self._lines[(node.end_lineno or node.lineno) - 1] + (node.end_col_offset or 0)
+        return self._line_offsets[(node.end_lineno or node.lineno) - 1] + (node.end_col_offset or 0)
 
-    def put(self, at: int, new: bytes, *, instead: int = 0) -> None:
+    def insert(self, offset: int, new: bytes, *, replaces: int = 0) -> None:
         """Insert text at an offset, replacing ``replaces`` bytes. Insertions at the same offset keep their order."""
-        self._edits.append((at, len(self._edits) + 1, instead, new))
+        self._edits.append((offset, len(self._edits) + 1, replaces, new))
 
-    def close(self, at: int, new: bytes) -> None:
+    def insert_closing(self, offset: int, new: bytes) -> None:
         """Insert closing text at an offset. At the same offset, later insertions come first, so that brackets nest."""
-        self._edits.append((at, -len(self._edits) - 1, 0, new))
+        self._edits.append((offset, -len(self._edits) - 1, 0, new))
 
     def add_argument(self, call: ast.Call, new: bytes) -> None:
         """Append an argument to a call."""
-        last = max([self.end(one) for one in (*call.args, *(word.value for word in call.keywords))], default=0)
+        last = max(
+            [self.end(argument) for argument in (*call.args, *(keyword.value for keyword in call.keywords))], default=0
+        )
         end = self.end(call) - 1
-        self.close(end, new if b"," in self._text[last:end] else b", " + new)
+        self.insert_closing(end, new if b"," in self._text[last:end] else b", " + new)
 
-    def before(self, at: int, mark: bytes) -> int:
+    def find_before(self, offset: int, token: bytes) -> int:
         """Return the offset of the last occurrence of ``token`` before ``offset``."""
-        return self._text.rindex(mark, 0, at)
+        return self._text.rindex(token, 0, offset)
 
-    def behind(self, at: int, mark: bytes) -> int:
+    def find_after(self, offset: int, token: bytes) -> int:
         """Return the offset of the first occurrence of ``token`` at or after ``offset``."""
-        return self._text.index(mark, at)
+        return self._text.index(token, offset)
 
-    def done(self) -> bytes:
+    def apply(self) -> bytes:
         """Apply all edits, and return the new source."""
         parts, last = [], 0
-        for at, _, instead, new in sorted(self._edits):
-            if at < last:  # this edit is inside a range that was replaced
+        for offset, _, replaces, new in sorted(self._edits):
+            if offset < last:  # this edit is inside a range that was replaced
                 continue
-            parts += [self._text[last:at], new]
-            last = at + instead
+            parts += [self._text[last:offset], new]
+            last = offset + replaces
         return b"".join([*parts, self._text[last:]])
 
 
-def _spread(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> None:
-    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_spread(([a, _Star(b)]))``."""
+def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> None:
+    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_rewrite_starred(([a, _Star(b)]))``."""
     stars = [element for element in node.elts if isinstance(element, ast.Starred)]
     if not stars or isinstance(getattr(node, "ctx", None), ast.Store):
         return
-    edits.put(edits.start(node), b"_spread((")
-    edits.close(edits.end(node), b"))")
+    edits.insert(edits.start(node), b"_spread((")
+    edits.insert_closing(edits.end(node), b"))")
     for star in stars:
-        edits.put(edits.start(star), b"_Star(", instead=1)
-        edits.close(edits.end(star), b")")
+        edits.insert(edits.start(star), b"_Star(", replaces=1)
+        edits.insert_closing(edits.end(star), b")")
 
 
-def _field(node: ast.AnnAssign) -> str:
+def _field_entry(node: ast.AnnAssign) -> str:
     """Return a class's field as an entry of the ``__annotations__`` tuple that library/dataclasses.py reads.
 
     The entry is a quoted name and a comma. It is empty for a ClassVar, which is not a field.
@@ -464,7 +474,7 @@ def _field(node: ast.AnnAssign) -> str:
     return f'"{marker}{ast.unparse(node.target)}",'
 
 
-def _formatted(node: ast.JoinedStr, values: list[str], owner: str) -> str:
+def _format_template(node: ast.JoinedStr, values: list[str], owner: str) -> str:
     """Convert an f-string to a template for ``str.format``, and append the source of its arguments to ``values``."""
     parts = []
     for part in node.values:
@@ -472,40 +482,42 @@ def _formatted(node: ast.JoinedStr, values: list[str], owner: str) -> str:
             parts.append(str(part.value).replace("{", "{{").replace("}", "}}"))
         elif isinstance(part, ast.FormattedValue):
             code = ast.unparse(part.value)
-            values.append(f"({adapted(code.encode(), ast.parse(code), owner).decode()})")
-            spec = _formatted(part.format_spec, values, owner) if isinstance(part.format_spec, ast.JoinedStr) else ""
+            values.append(f"({adapt(code.encode(), ast.parse(code), owner).decode()})")
+            spec = (
+                _format_template(part.format_spec, values, owner) if isinstance(part.format_spec, ast.JoinedStr) else ""
+            )
             conversion = "" if part.conversion < 0 else f"!{chr(part.conversion)}"
             parts.append("{" + conversion + (f":{spec}" if spec else "") + "}")
     return "".join(parts)
 
 
-def _outside_of_formats(tree: ast.AST, owner: str) -> Iterator[tuple[ast.AST, str]]:
+def _walk_with_owner(tree: ast.AST, owner: str) -> Iterator[tuple[ast.AST, str]]:
     """Walk a syntax tree without entering f-strings, and yield each node with the name of its enclosing class."""
-    waiting = deque([(tree, owner)])
-    while waiting:
-        node, owner = waiting.popleft()
+    queue = deque([(tree, owner)])
+    while queue:
+        node, owner = queue.popleft()
         yield node, owner
         owner = node.name.lstrip("_") if isinstance(node, ast.ClassDef) else owner
         if not isinstance(node, ast.JoinedStr):
-            waiting.extend((child, owner) for child in ast.iter_child_nodes(node))
+            queue.extend((child, owner) for child in ast.iter_child_nodes(node))
 
 
-def _private(edits: _Edits, node: ast.AST) -> int | None:
+def _private_name_offset(edits: _Edits, node: ast.AST) -> int | None:
     """Return the offset of a node's name if it needs private name mangling, as ``__gold`` does, or else None."""
     if isinstance(node, ast.Attribute):
-        name, at = node.attr, edits.end(node) - len(node.attr.encode())
+        name, offset = node.attr, edits.end(node) - len(node.attr.encode())
     elif isinstance(node, ast.Name):
-        name, at = node.id, edits.start(node)
+        name, offset = node.id, edits.start(node)
     elif isinstance(node, ast.FunctionDef):
-        name, at = node.name, edits.behind(edits.start(node), node.name.encode())
+        name, offset = node.name, edits.find_after(edits.start(node), node.name.encode())
     elif isinstance(node, ast.arg):
-        name, at = node.arg, edits.start(node)
+        name, offset = node.arg, edits.start(node)
     else:
         return None
-    return at if name.startswith("__") and not name.endswith("__") else None
+    return offset if name.startswith("__") and not name.endswith("__") else None
 
 
-def _say_payloads(edits: _Edits, tree: ast.Module) -> None:
+def _add_payload_schemas(edits: _Edits, tree: ast.Module) -> None:
     """Add each rule's schema to its ``@on`` call as ``payload=``, because MicroPython does not keep annotations."""
     signatures = Signatures("", tree)
     for rule, call in rules_for_actions(tree):
@@ -513,7 +525,7 @@ def _say_payloads(edits: _Edits, tree: ast.Module) -> None:
             edits.add_argument(call, f"payload={payload!r}".encode())
 
 
-def adapted(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
+def adapt(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
     """Return the source without comments, and with the syntax that MicroPython lacks rewritten.
 
     This covers f-strings, ``[*a]``, ``{**a}``, ``def f(a, /)``, private name mangling, the fields of dataclasses and
@@ -521,36 +533,36 @@ def adapted(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
     class.
     """
     edits = _Edits(text)
-    _say_payloads(edits, tree)
-    for node, around in _outside_of_formats(tree, owner):
-        if around and (at := _private(edits, node)) is not None:
-            edits.put(at, f"_{around}".encode())
+    _add_payload_schemas(edits, tree)
+    for node, class_name in _walk_with_owner(tree, owner):
+        if class_name and (offset := _private_name_offset(edits, node)) is not None:
+            edits.insert(offset, f"_{class_name}".encode())
         if isinstance(node, ast.JoinedStr):
             values: list[str] = []
             start, end = edits.start(node), edits.end(node)
-            new = f"{_formatted(node, values, around)!r}.format({', '.join(values)})"
+            new = f"{_format_template(node, values, class_name)!r}.format({', '.join(values)})"
             line_breaks = "\n" * text.count(b"\n", start, end)
-            edits.put(start, f"({new}{line_breaks})".encode(), instead=end - start)
+            edits.insert(start, f"({new}{line_breaks})".encode(), replaces=end - start)
         elif isinstance(node, ast.List | ast.Tuple | ast.Set):
-            _spread(edits, node)
-        elif isinstance(node, ast.ImportFrom) and node.module in _OTHER_NAMES:
-            place = edits.behind(edits.start(node), node.module.encode())
-            edits.put(place, _OTHER_NAMES[node.module].encode(), instead=len(node.module))
+            _rewrite_starred(edits, node)
+        elif isinstance(node, ast.ImportFrom) and node.module in _MODULE_ALIASES:
+            module_offset = edits.find_after(edits.start(node), node.module.encode())
+            edits.insert(module_offset, _MODULE_ALIASES[node.module].encode(), replaces=len(node.module))
         elif isinstance(node, ast.Dict) and None in node.keys:
-            edits.put(edits.start(node), b"_merge(")
-            edits.close(edits.end(node), b")")
+            edits.insert(edits.start(node), b"_merge(")
+            edits.insert_closing(edits.end(node), b")")
             for key, value in zip(node.keys, node.values, strict=True):
                 if key is None:
-                    edits.put(edits.before(edits.start(value), b"**"), b"_Rest():", instead=2)
+                    edits.insert(edits.find_before(edits.start(value), b"**"), b"_Rest():", replaces=2)
         elif isinstance(node, ast.arguments) and node.posonlyargs:
-            of_them = len(node.defaults) - len(node.args)
-            last = node.defaults[of_them - 1] if of_them > 0 else node.posonlyargs[-1]
-            slash = edits.behind(edits.end(last), b"/")
-            edits.put(edits.before(slash, b","), b"", instead=1)
-            edits.put(slash, b"", instead=1)
+            posonly_defaults = len(node.defaults) - len(node.args)
+            last = node.defaults[posonly_defaults - 1] if posonly_defaults > 0 else node.posonlyargs[-1]
+            slash = edits.find_after(edits.end(last), b"/")
+            edits.insert(edits.find_before(slash, b","), b"", replaces=1)
+            edits.insert(slash, b"", replaces=1)
         elif isinstance(node, ast.ClassDef):
             fields = [s for s in node.body if isinstance(s, ast.AnnAssign) and isinstance(s.target, ast.Name)]
             if fields:
-                names = "".join(map(_field, fields))
-                edits.put(edits.start(fields[0]), f"__annotations__ = ({names}); ".encode())
-    return edits.done()
+                names = "".join(map(_field_entry, fields))
+                edits.insert(edits.start(fields[0]), f"__annotations__ = ({names}); ".encode())
+    return edits.apply()

@@ -22,8 +22,8 @@ from agentworld_core.world.tree import MAX_KEY_BYTES
 
 _Callback = ctypes.CFUNCTYPE(c_size_t, c_void_p, c_void_p, c_void_p, c_size_t)
 _NO_FINALIZER = ctypes.cast(0, ctypes.CFUNCTYPE(None, c_void_p))
-_running = threading.local()
-_TAKEN_OF_KEY = MAX_KEY_BYTES + 1
+_current = threading.local()
+_MAX_COPIED_KEY_BYTES = MAX_KEY_BYTES + 1
 """Only this many bytes of a key are copied.
 
 More could not change the result, and would be work that no fuel pays for.
@@ -40,58 +40,62 @@ class WorldAccess:
     __slots__ = ("_context", "_fuel", "_memory", "_size", "_view", "_world", "charged", "stopped")
 
     def __init__(self, world: Readable | None, fuel: int):
-        self._world: Readable = _NOTHING if world is None else world
+        self._world: Readable = _NO_WORLD if world is None else world
         self._fuel = fuel
         self._memory: Any = None
         self._size = 0
         self._view = memoryview(bytearray())
         self.charged = 0
         self.stopped: BaseException | None = None
-        _running.access = self
+        _current.access = self
 
-    def begin(self, context: Any, memory: Any) -> None:
+    def attach_memory(self, context: Any, memory: Any) -> None:
         """Attach the instance's memory, given as wasmtime C handles. Until then, any access to the memory traps."""
         self._context, self._memory = context, memory
 
-    def read(self, at: int, size: int, into: int, room: int) -> int:
+    def read(self, key_address: int, key_size: int, buffer: int, capacity: int) -> int:
         """Look up the key at ``key_address``, and return the size of its value, or -1 if the key does not exist.
 
         The value is copied to ``buffer`` in the module's memory only if it fits into ``capacity`` bytes.
         """
         self._charge(READ_FUEL)
-        self._reach(at + size)
-        value = self._world.read(self._key(at, size))
+        self._ensure_mapped(key_address + key_size)
+        value = self._world.read(self._read_key(key_address, key_size))
         if value is None:
             return -1
         length = len(value)
-        if length <= room:
-            self._reach(into + length)
-            self._view[into : into + length] = value
+        if length <= capacity:
+            self._ensure_mapped(buffer + length)
+            self._view[buffer : buffer + length] = value
         return length
 
-    def scan(self, at: int, size: int, end: int, end_size: int, into: int, room: int) -> int:
+    def scan(
+        self, start_address: int, start_size: int, end_address: int, end_size: int, buffer: int, capacity: int
+    ) -> int:
         """Read a page of state entries between two keys, and return the size of the encoded list of keys and values.
 
         The list is copied to ``buffer`` in the module's memory only if it fits into ``capacity`` bytes.
         """
         self._charge(READ_FUEL)
-        self._reach(max(at + size, end + end_size))
-        page, count = self._world.scan(self._key(at, size), self._key(end, end_size), min(room, PAGE_BYTES))
+        self._ensure_mapped(max(start_address + start_size, end_address + end_size))
+        page, count = self._world.scan(
+            self._read_key(start_address, start_size), self._read_key(end_address, end_size), min(capacity, PAGE_BYTES)
+        )
         self._charge(READ_FUEL // 5 * count)
-        if len(page) <= room:
-            self._reach(into + len(page))
-            self._view[into : into + len(page)] = page
+        if len(page) <= capacity:
+            self._ensure_mapped(buffer + len(page))
+            self._view[buffer : buffer + len(page)] = page
         return len(page)
 
-    def _key(self, at: int, size: int) -> bytes:
-        return bytes(self._view[at : at + min(size, _TAKEN_OF_KEY)])
+    def _read_key(self, address: int, size: int) -> bytes:
+        return bytes(self._view[address : address + min(size, _MAX_COPIED_KEY_BYTES)])
 
     def _charge(self, fuel: int) -> None:
         self.charged += fuel
         if self.charged > self._fuel:
             raise CallFailed("out_of_fuel", "the call has read more than its fuel pays for")
 
-    def _reach(self, end: int) -> None:
+    def _ensure_mapped(self, end: int) -> None:
         """Ensure that our view of the module's memory extends to the offset ``end``, or raise CallFailed.
 
         The memory may have grown since the view was created, so the view is refreshed if it is too short.
@@ -106,7 +110,7 @@ class WorldAccess:
             raise CallFailed("trap", "the module names a place outside of its memory")
 
 
-class _Nothing:
+class _NoWorld:
     """A stand-in for the world in calls that may not read it. Every read fails the call."""
 
     def read(self, _key: bytes) -> bytes | None:
@@ -116,24 +120,24 @@ class _Nothing:
         raise CallFailed("trap", "the module is given nothing here")
 
 
-_NOTHING = _Nothing()
+_NO_WORLD = _NoWorld()
 
 
-def forget() -> None:
+def clear_current_call() -> None:
     """Drop this thread's reference to the finished call, because another instance will reuse its memory."""
-    _running.access = None
+    _current.access = None
 
 
-def _answer(name: str, count: int) -> Any:
+def _create_callback(name: str, count: int) -> Any:
     """Wrap the WorldAccess method ``name``, which takes ``count`` i32 arguments, in a C callback for wasmtime."""
-    kind, end = c_uint32 * (4 * count), 4 * count  # each wasmtime value has 16 bytes, or four uint32
-    ask = getattr(WorldAccess, name)
+    array_type, end = c_uint32 * (4 * count), 4 * count  # each wasmtime value has 16 bytes, or four uint32
+    method = getattr(WorldAccess, name)
 
     def call(_env: Any, _caller: Any, values: int, _count: Any) -> int:
-        access = _running.access
+        access = _current.access
         try:
-            numbers = kind.from_address(values)
-            numbers[0] = ask(access, *numbers[0:end:4])
+            numbers = array_type.from_address(values)
+            numbers[0] = method(access, *numbers[0:end:4])
         except BaseException as error:  # noqa: BLE001 - no exception may unwind through wasmtime
             access.stopped = error
             return ctypes.cast(native.wasmtime_trap_new(b"stopped", 7), c_void_p).value or 0
@@ -142,7 +146,7 @@ def _answer(name: str, count: int) -> Any:
     return _Callback(call)
 
 
-_ANSWERS = {name: _answer(name, count) for name, count in HOST_FUNCTIONS.items()}
+_CALLBACKS = {name: _create_callback(name, count) for name, count in HOST_FUNCTIONS.items()}
 
 
 def address_of(pointer: Any) -> int:
@@ -150,7 +154,7 @@ def address_of(pointer: Any) -> int:
     return ctypes.cast(pointer, c_void_p).value or 0
 
 
-_QUICK = use_wasmtime(
+_RUST_CALLBACK = use_wasmtime(
     metadata.version("wasmtime"),
     [sizeof(kind) for kind in (native.wasmtime_instance_t, native.wasmtime_extern_t, native.wasmtime_val_raw_t)],
     lambda name: address_of(getattr(dll, name)),
@@ -162,14 +166,22 @@ registered as its data pointer.
 """
 
 
-def give_world(linker: wasmtime.Linker) -> None:
+def define_host_functions(linker: wasmtime.Linker) -> None:
     """Define the host functions in a linker, so that every module that it links can import them."""
     i32 = wasmtime.ValType.i32()
     for name, count in HOST_FUNCTIONS.items():
-        kind = wasmtime.FuncType([i32] * count, [i32])
-        answer = address_of(_ANSWERS[name])
-        callback = ctypes.cast(_QUICK or answer, native.wasmtime_func_unchecked_callback_t)
+        func_type = wasmtime.FuncType([i32] * count, [i32])
+        python_callback = address_of(_CALLBACKS[name])
+        callback = ctypes.cast(_RUST_CALLBACK or python_callback, native.wasmtime_func_unchecked_callback_t)
         error: Any = native.wasmtime_linker_define_func_unchecked(
-            linker.ptr(), b"agentworld", 10, name.encode(), len(name), kind.ptr(), callback, answer, _NO_FINALIZER
+            linker.ptr(),
+            b"agentworld",
+            10,
+            name.encode(),
+            len(name),
+            func_type.ptr(),
+            callback,
+            python_callback,
+            _NO_FINALIZER,
         )
         assert not error

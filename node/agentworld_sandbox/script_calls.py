@@ -25,7 +25,7 @@ class ScriptCall:
         """Return an argument, whether it is passed by position or by keyword, or None if it is absent."""
         if position < len(self.node.args):
             return self.node.args[position]
-        return next((word.value for word in self.node.keywords if word.arg == keyword), None)
+        return next((argument.value for argument in self.node.keywords if argument.arg == keyword), None)
 
     def text(self, position: int, keyword: str) -> str | None:
         """Return the value of an argument that is a string literal or a string constant, or else None."""
@@ -43,9 +43,11 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
     imported = set[str]()
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
-            imported |= {f"{one.asname or one.name}.{function}" for one in node.names if one.name == "agentworld"}
+            imported |= {
+                f"{alias.asname or alias.name}.{function}" for alias in node.names if alias.name == "agentworld"
+            }
         elif isinstance(node, ast.ImportFrom) and node.module == "agentworld":
-            imported |= {one.asname or function for one in node.names if one.name in (function, "*")}
+            imported |= {alias.asname or function for alias in node.names if alias.name in (function, "*")}
     spellings = imported | {function, f"agentworld.{function}"}  # another file of the script may re-export it
     constants = {name: value for name, value in _string_constants(tree) if bindings[name] == 1}
     for node in ast.walk(tree):
@@ -56,13 +58,13 @@ def find_calls(tree: ast.Module, function: str) -> Iterator[ScriptCall]:
 def is_aliased(tree: ast.Module, function: str) -> bool:
     """Return whether a file may call a function of ``agentworld`` as anything but ``NAME`` or ``agentworld.NAME``."""
     nodes = list(ast.walk(tree))
-    imported = [one for node in nodes if isinstance(node, ast.ImportFrom) for one in node.names]
-    if any(one.name == function and one.asname not in (None, function) for one in imported):
+    imported = [alias for node in nodes if isinstance(node, ast.ImportFrom) for alias in node.names]
+    if any(alias.name == function and alias.asname not in (None, function) for alias in imported):
         return True
     # Another file of the script may re-export the function, so every imported module counts.
-    modules = [one.asname or one.name for node in nodes if isinstance(node, ast.Import) for one in node.names]
+    modules = [alias.asname or alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     spellings = {f"{module}.{function}" for module in modules}
-    if any(one.name in (function, "*") for one in imported):
+    if any(alias.name in (function, "*") for alias in imported):
         spellings.add(function)
     plain_names = (function, f"agentworld.{function}")
     plain_calls = {node.func for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) in plain_names}

@@ -73,7 +73,7 @@ def test_an_aliased_rows_makes_the_list_of_tables_incomplete():
 )
 def test_the_description_lists_each_table_or_says_that_there_are_more(call, tables, is_incomplete):
     source = RULE.format(imports='from agentworld import rows\nNETS = "nets"\nMARKET = "market"', call=call)
-    description = json.loads(scripts._described("lake", [source.encode()], {}))
+    description = json.loads(scripts._build_description("lake", [source.encode()], {}))
     assert (description["rows"], "more_rows" in description) == (tables, is_incomplete)
 
 
@@ -100,7 +100,7 @@ def test_names_that_a_script_cannot_have_are_reported_even_if_it_computes_its_ki
 
 def test_the_events_of_a_module_of_the_first_release_are_not_taken_for_complete(tmp_path, monkeypatch):
     """Version 0.1.0 did not note that a script computes kinds, and its modules have only the entry ``reduce``."""
-    monkeypatch.setattr(scripts, "_described", lambda *_: b'{"events":{},"rows":[]}')
+    monkeypatch.setattr(scripts, "_build_description", lambda *_: b'{"events":{},"rows":[]}')
     source = RULE.format(imports="from agentworld import emit", call='emit("lake." + action.actor)')
     code, manifest = build_script("lake.py", source.encode())
     (tmp_path / "lake.wasm").write_bytes(code)

@@ -67,9 +67,9 @@ def module_decoders(make: Make) -> list[Any]:
 
 
 def _take_script(data: bytes) -> None:
-    text, tree = dialect.parsed("lake.py", data)
+    text, tree = dialect.parse("lake.py", data)
     dialect.check("lake.py", tree)
-    changed = dialect.adapted(text, tree)
+    changed = dialect.adapt(text, tree)
     ast.parse(changed)
     assert changed.count(b"\n") == text.count(b"\n"), "errors would name other lines"
 

@@ -129,7 +129,9 @@ def outcomes(seed: int, folder: Path) -> list[Any]:
     """
     stored = folder / str(seed)
     if not stored.exists():
-        stored.write_bytes(scripts.run("x", scripts.files_of("x", "x.py", random_script(seed, failing=True), None))[0])
+        stored.write_bytes(
+            scripts.run("x", scripts.collect_files("x", "x.py", random_script(seed, failing=True), None))[0]
+        )
     memory = stored.read_bytes()
     found: list[Any] = [hashlib.sha256(memory).hexdigest()]
     state, players = b"", Players()

@@ -13,7 +13,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from agentworld_sandbox import WasmSandbox
 from agentworld_sandbox import sandbox as sandbox_module
-from agentworld_sandbox.cache import NativeCache
+from agentworld_sandbox.cache import MachineCodeCache
 from agentworld_sandbox.engine import Engine
 from tests.unit.sandbox.wat import module, run
 
@@ -72,7 +72,7 @@ def test_any_damage_of_a_file_is_noticed_and_mended(tmp_path: Path, compiled: li
     places = [*range(60), *range(60, len(good), 997), len(good) - 1]
     damaged = [good[:n] + bytes([good[n] ^ 1]) + good[n + 1 :] for n in places]
     damaged += [b"", good[:10], good[:52], good[:-1], good + b"\0"]
-    cache = NativeCache(folder, engine_id=Engine(parallel_calls=1).engine_id, limit_bytes=2**30)
+    cache = MachineCodeCache(folder, engine_id=Engine(parallel_calls=1).engine_id, limit_bytes=2**30)
     artifact = content_id(module())
     assert cache.get(artifact) is not None
     for content in damaged:
@@ -88,18 +88,18 @@ def test_any_damage_of_a_file_is_noticed_and_mended(tmp_path: Path, compiled: li
 
 
 def test_a_form_of_another_module_or_engine_is_not_taken(tmp_path: Path) -> None:
-    cache = NativeCache(tmp_path / "cache", engine_id="a" * 64, limit_bytes=2**20)
+    cache = MachineCodeCache(tmp_path / "cache", engine_id="a" * 64, limit_bytes=2**20)
     cache.put("1" * 64, b"form")
     only_file(tmp_path / "cache").rename(tmp_path / "cache" / only_file(tmp_path / "cache").name.replace("1", "2"))
     assert cache.get("2" * 64) is None
     cache.put("1" * 64, b"form")
-    assert NativeCache(tmp_path / "cache", engine_id="b" * 64, limit_bytes=2**20).get("1" * 64) is None
+    assert MachineCodeCache(tmp_path / "cache", engine_id="b" * 64, limit_bytes=2**20).get("1" * 64) is None
     assert cache.get("1" * 64) == b"form"
 
 
 def test_a_form_that_the_engine_refuses_is_made_again(tmp_path: Path, compiled: list[str]) -> None:
     folder = tmp_path / "cache"
-    cache = NativeCache(folder, engine_id=Engine(parallel_calls=1).engine_id, limit_bytes=2**30)
+    cache = MachineCodeCache(folder, engine_id=Engine(parallel_calls=1).engine_id, limit_bytes=2**30)
     cache.put(content_id(module()), b"sealed as it should be, but no machine code")
     use(folder)
     use(folder)
@@ -146,12 +146,12 @@ def test_what_cannot_be_ours_is_set_aside_or_done_without(
     assert list((tmp_path / "real").iterdir()) == []
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     with pytest.raises(InvalidField, match="user who runs the node"):
-        NativeCache(tmp_path / "real", engine_id="e" * 64, limit_bytes=3500)
+        MachineCodeCache(tmp_path / "real", engine_id="e" * 64, limit_bytes=3500)
 
 
 def test_the_folder_is_bounded_and_what_was_used_longest_ago_goes(tmp_path: Path) -> None:
     folder = tmp_path / "cache"
-    cache = NativeCache(folder, engine_id="e" * 64, limit_bytes=3500)
+    cache = MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=3500)
     for number in range(3):
         cache.put(str(number) * 64, bytes(1000))
         os.utime(next(folder.glob(f"{number}*")), (number, number))
@@ -164,9 +164,9 @@ def test_the_folder_is_bounded_and_what_was_used_longest_ago_goes(tmp_path: Path
 
 def test_what_a_killed_writer_left_is_removed(tmp_path: Path) -> None:
     folder = tmp_path / "cache"
-    NativeCache(folder, engine_id="e" * 64, limit_bytes=100)
+    MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
     (folder / ".abc.native.12345678").write_bytes(b"half")
-    NativeCache(folder, engine_id="e" * 64, limit_bytes=100)
+    MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
     assert list(folder.iterdir()) == []
 
 
@@ -184,7 +184,7 @@ def test_a_full_disk_costs_time_and_no_answer(tmp_path: Path, monkeypatch: pytes
 @pytest.mark.slow
 def test_two_sandboxes_may_share_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox_module, "CACHED_MODULES", 1)
-    monkeypatch.setattr(sandbox_module, "CACHE_FOLDER_BYTES", 40_000)
+    monkeypatch.setattr(sandbox_module, "DISK_CACHE_BYTES", 40_000)
     codes = [module(f"(drop (i32.const {n})) (call $pack (local.get $at) (local.get $len))") for n in range(4)]
     wrong: list[bytes] = []
 

@@ -75,7 +75,7 @@ def failure_of(tmp_path_factory):
     folder = tmp_path_factory.mktemp("bank")
     (folder / "bank.py").write_text(BANK)
     (folder / "shares.py").write_text(SHARES)
-    memory, _ = scripts.run("bank", scripts.files_of("bank", "bank.py", BANK.encode(), folder))
+    memory, _ = scripts.run("bank", scripts.collect_files("bank", "bank.py", BANK.encode(), folder))
     native = NativeScript(folder / "bank.py")
     world = StateReader(StateDraft(Tree.empty()))
 
@@ -146,7 +146,7 @@ def test_breakpoint_stops_in_a_native_run(tmp_path, monkeypatch):
 
 def check_script(imports, statement):
     source = f"{imports}\nKIND = 'wealth_beat.step'\ndef rule(name):\n    {statement}\n"
-    scripts.files_of("x", "x.py", source.encode(), None)
+    scripts.collect_files("x", "x.py", source.encode(), None)
 
 
 @pytest.mark.parametrize(

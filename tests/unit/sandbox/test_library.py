@@ -98,7 +98,7 @@ def run(state, action):
 def test_heapq_bisect_and_statistics_give_the_results_of_python(tmp_path):
     (tmp_path / "x.py").write_text(LIBRARY)
     exercise = runpy.run_path(str(tmp_path / "x.py"))["exercise"]
-    memory, _ = scripts.run("x", scripts.files_of("x", "x.py", LIBRARY.encode(), None))
+    memory, _ = scripts.run("x", scripts.collect_files("x", "x.py", LIBRARY.encode(), None))
     generator = random.Random(1)
     for size in range(12):
         for divisor, spread in ((0, 4), (0, 10**12), (7, 4), (1000, 10**6)):

@@ -15,7 +15,7 @@ from agentworld_sandbox import scripts
 from agentworld_sandbox.stripping import strip_documentation
 
 NODE = Path(__file__).parents[3] / "node"
-RUNTIME = [NODE / package.replace(".", "/") / file for _, package, file in scripts._RUNTIME]
+RUNTIME = [NODE / package.replace(".", "/") / file for _, package, file in scripts._RUNTIME_FILES]
 LIBRARY = sorted((NODE / "agentworld_sandbox" / "library").glob("*.py"))
 IMPORTS = ", ".join(path.stem for path in LIBRARY if not path.stem.startswith("_"))
 SCRIPT = f'''\
@@ -110,8 +110,8 @@ def edit_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[C
         copies[path] = tmp_path / path.relative_to(NODE)
         copies[path].parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, copies[path])
-    scripts.interpreter()  # loaded once, from the real directory
-    monkeypatch.setattr(scripts, "_HERE", tmp_path / "agentworld_sandbox")
+    scripts.load_interpreter()  # loaded once, from the real directory
+    monkeypatch.setattr(scripts, "_PACKAGE_DIR", tmp_path / "agentworld_sandbox")
     monkeypatch.setattr(scripts.resources, "files", lambda package: tmp_path / package.replace(".", "/"))
 
     def edit(change: Callable[[str], str]) -> None:
