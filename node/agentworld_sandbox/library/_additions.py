@@ -1,18 +1,26 @@
-"""What the interpreter lacks of Python's builtins, and what agentworld_sandbox.dialect puts in place of some syntax."""
+"""Built-ins and methods that MicroPython lacks, and the helpers that agentworld_sandbox.dialect generates calls to.
+
+This directory is the standard library of rule scripts. Its files run only in MicroPython and are compiled into rule
+modules, so any change to their code changes the hash of newly built modules. Docstrings and comments are stripped
+first. The parameter names of public functions are part of the API, because scripts can pass them as keywords.
+"""
 
 import builtins
 
 
 class _Star:
+    """Marks a starred item of a list, tuple or set: the dialect rewrites ``*items`` to ``_Star(items)``."""
     def __init__(self, items):
         self.items = items
 
 
 class _Rest:
+    """Marks an unpacked mapping in a dict: the dialect rewrites ``**other`` to ``_Rest(): other``."""
     pass
 
 
 def _spread(items):
+    """Return a list, tuple or set with each ``_Star`` replaced by its items."""
     whole = []
     for item in items:
         if isinstance(item, _Star):
@@ -23,6 +31,7 @@ def _spread(items):
 
 
 def _merge(items):
+    """Return a dict with each ``_Rest`` entry replaced by the entries of its value."""
     whole = {}
     for key, value in items.items():
         if isinstance(key, _Rest):
@@ -33,7 +42,7 @@ def _merge(items):
 
 
 def _capitalize(text):
-    first = text[:1].upper()  # two letters for the sharp s
+    first = text[:1].upper()  # the German sharp s becomes two letters
     return first[:1] + first[1:].lower() + text[1:].lower()
 
 
@@ -52,6 +61,7 @@ def _zfill(text, width):
 
 def _center(text, width, fill=" "):
     room = max(width - len(text), 0)
+    # With odd padding, the extra character goes to the left only if the width is odd too, as in CPython.
     left = room // 2 + (room & width & 1)
     return fill * left + text + fill * (room - left)
 
@@ -94,6 +104,8 @@ def _translate(text, table):
 
 
 def _ratio(number):
+    """Implement ``float.as_integer_ratio``."""
+    # The difference is NaN for an infinity or a NaN, and zero for any other float.
     if number - number != 0:
         raise (OverflowError if number == number else ValueError)("cannot convert this float to integer ratio")
     below = 1
@@ -150,7 +162,10 @@ METHODS = {
         "index": lambda numbers, number: list(numbers).index(number),
     },
 }
-"""Methods that the interpreter lacks, by their types; a function in a tuple gives an attribute."""
+"""The methods that MicroPython lacks, by type. The interpreter looks here when an attribute is missing.
+
+A function that is wrapped in a tuple is a property.
+"""
 
 builtins.format = lambda value, spec="": ("{:" + spec + "}").format(value)
 builtins.breakpoint = lambda *args, **named: None  # so that the archive of a native run can be replayed

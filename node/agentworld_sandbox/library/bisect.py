@@ -1,4 +1,4 @@
-"""Binary search in sorted lists, as in Python's bisect."""
+"""Python's ``bisect`` for rule scripts: binary search in sorted lists."""
 
 
 def bisect_left(a, x, lo=0, hi=None, *, key=None):

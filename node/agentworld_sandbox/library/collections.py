@@ -1,4 +1,4 @@
-"""The classes of collections."""
+"""A subset of Python's ``collections`` for rule scripts: namedtuple, OrderedDict, defaultdict, Counter and deque."""
 
 from _additions import METHODS
 from ucollections import namedtuple as _namedtuple
@@ -116,6 +116,7 @@ class Counter(dict):
         return sum(self.values())
 
     def _with(self, other, combined):
+        """Combine the counts of two counters with a function, and keep only the positive results."""
         return _positive({key: combined(self[key], other[key]) for key in [*self, *other]})
 
     def __add__(self, other):
@@ -138,6 +139,7 @@ class Counter(dict):
 
 
 def _times(items, named):
+    """Return ``(key, count)`` pairs for the arguments of ``Counter.update``: a dict or an iterable, and keywords."""
     return [*(items.items() if isinstance(items, dict) else [(item, 1) for item in items]), *named.items()]
 
 
@@ -146,6 +148,7 @@ def _positive(counts):
 
 
 class deque:
+    """A deque backed by a list, so operations at the left end take linear time."""
     def __init__(self, iterable=(), maxlen=None):
         if maxlen is not None and maxlen < 0:
             raise ValueError("maxlen must be non-negative")
@@ -248,6 +251,7 @@ class deque:
 
 
 def _place(place):
+    """Return an index unchanged. Raises TypeError for a slice, which a deque does not support."""
     if not isinstance(place, int):
         raise TypeError("sequence index must be integer, not 'slice'")
     return place

@@ -1,4 +1,4 @@
-"""Copies, as Python makes them."""
+"""Python's ``copy`` for rule scripts: shallow and deep copies."""
 
 _FIXED = (int, float, str, bytes, bool, type(None), type, type(len), type(lambda: 0), range)
 
@@ -23,7 +23,7 @@ def deepcopy(value, memo=None):
         new = value.__deepcopy__(memo)
     elif isinstance(value, (tuple, frozenset)):
         parts = [deepcopy(part, memo) for part in value]
-        if id(value) in memo:  # a part led back to it
+        if id(value) in memo:  # copying an item has already copied this container, through a cycle
             return memo[id(value)][0]
         if all([part is new for part, new in zip(value, parts)]):
             new = value
@@ -38,13 +38,16 @@ def deepcopy(value, memo=None):
 
 
 def _rebuilt(value, copied, memo):
-    """Returns an object with copies of its parts; it is known before these are made, since they may lead back to it."""
+    """Create a new object of the same type, and fill it with ``copy_part`` of each item and attribute.
+
+    The new object is entered into ``memo`` first, because its parts may refer back to it.
+    """
     plain, kind = (list, dict, set), type(value)
     new = kind() if kind in plain else object.__new__(kind)
     memo[id(value)] = new, value
     if isinstance(value, plain):
         source, target = value, new
-        if kind not in plain:  # with methods of its own, which are not asked
+        if kind not in plain:  # a subclass of a container: bypass the methods that it overrides
             while kind.__bases__[0] not in plain:
                 kind = kind.__bases__[0]
             source, target = super(kind, value), super(kind, new)

@@ -1,5 +1,8 @@
-"""Dataclasses. The names of the fields are in ``__annotations__``, where agentworld_sandbox.dialect puts them: ``*`` stands
-for ``KW_ONLY``, and those of ``InitVar`` begin with an exclamation mark."""
+"""A subset of Python's ``dataclasses`` for rule scripts.
+
+MicroPython does not keep annotations, so agentworld_sandbox.dialect adds a tuple of field names to each class as
+``__annotations__``. In it, ``*`` stands for ``KW_ONLY``, and the name of an ``InitVar`` starts with ``!``.
+"""
 
 import copy
 
@@ -35,7 +38,7 @@ def field(
 
 
 def _fields_of(cls, kw_only):
-    """Returns the fields of a class by their names, those of its bases first."""
+    """Return a class's fields by name, inherited ones first, and replace its Field attributes with their defaults."""
     found = {}
     for base in reversed(cls.__bases__):
         found.update(getattr(base, "_all_fields", {}))
@@ -160,6 +163,9 @@ def fields(class_or_instance):
 
 
 def _plain(value, made):
+    """Recursively copy a value, and convert each dataclass in it by calling ``factory`` with its (name, value)
+    pairs.
+    """
     if is_dataclass(value) and not isinstance(value, type):
         return made([(one.name, _plain(getattr(value, one.name), made)) for one in fields(value)])
     if isinstance(value, tuple) and hasattr(value, "_fields"):

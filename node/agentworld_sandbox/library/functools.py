@@ -1,4 +1,4 @@
-"""The functions of functools."""
+"""A subset of Python's ``functools`` for rule scripts."""
 
 _NOTHING = object()
 
@@ -22,10 +22,12 @@ class partial:
 
 
 def wraps(_):
+    """Return a decorator that does nothing, because MicroPython cannot set the attributes of a function."""
     return lambda function: function
 
 
 def lru_cache(maxsize=128, typed=False):
+    """Cache without a size limit. Entries that a call of the module adds are discarded after that call anyway."""
     return cache(maxsize) if callable(maxsize) else cache
 
 

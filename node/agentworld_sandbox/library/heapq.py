@@ -1,4 +1,7 @@
-"""Heaps, as in Python's heapq. Items move in the same way, so a heap in the state is the same list in a native run."""
+"""Python's ``heapq`` for rule scripts.
+
+Items move exactly as in CPython, so a heap that is stored in the state is the same list in a native run.
+"""
 
 
 def heappush(heap, item):
@@ -54,6 +57,7 @@ def merge(*iterables, key=None, reverse=False):
 
 
 def _add_head(heads, index, iterator, key):
+    """Insert an iterator's next item into ``heads`` at ``index``, unless the iterator is exhausted."""
     for item in iterator:
         heads.insert(index, (item if key is None else key(item), item, iterator))
         return
@@ -70,7 +74,7 @@ def _move_up(heap, position, top):
 
 
 def _move_down(heap, top):
-    """Move the smaller child up at each level, put the item in the leaf that is left, and let it rise to its place."""
+    """Restore the heap below ``top``: move the smaller child up at each level, then sift the item up from the leaf."""
     item, position, size = heap[top], top, len(heap)
     child = 2 * position + 1
     while child < size:

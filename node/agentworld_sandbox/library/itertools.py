@@ -1,4 +1,7 @@
-"""The functions of itertools."""
+"""Python's ``itertools`` for rule scripts.
+
+Unlike in CPython, ``cycle`` reads its whole input first, and ``groupby`` each whole group.
+"""
 
 
 class chain:
@@ -161,6 +164,7 @@ def product(*several, repeat=1):
 
 
 def _choices(items, size, rest):
+    """Yield all tuples of ``size`` items. ``remaining(items, index)`` returns the candidates after choosing an item."""
     if size == 0:
         yield ()
         return

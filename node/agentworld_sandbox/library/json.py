@@ -1,4 +1,8 @@
-"""JSON, as Python writes and reads it."""
+"""Python's ``json.dumps`` and ``json.loads`` for rule scripts, with the same output as in CPython.
+
+The parser is recursive descent. Each ``_parse`` function takes the text and an offset, and returns the value and the
+offset after it.
+"""
 
 _SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b", "\f": "\\f"}
 _LONG = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "f": "\f", "/": "/", "\\": "\\", '"': '"'}
@@ -33,7 +37,7 @@ def _text(value, ascii_only):
 
 
 def _plain(value):
-    """Returns what stands for None, booleans and numbers, and None for all else."""
+    """Return the JSON text for None, a boolean or a number, or None for any other value."""
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -120,7 +124,7 @@ def _value(text, at):
 
 
 def _digits(text, at):
-    """Returns where the digits of a number end; a zero at its beginning stands alone."""
+    """Return the offset after a run of digits. A leading zero of the integer part ends the run, as JSON requires."""
     start = at
     while text[at : at + 1] and text[at] in "0123456789":
         at += 1
@@ -130,6 +134,7 @@ def _digits(text, at):
 
 
 def _items(text, at, end):
+    """Parse the items of an array or an object, up to the bracket ``closing``."""
     found = [] if end == "]" else {}
     is_first = True
     while text[at : at + 1] != end or not is_first:
@@ -156,6 +161,7 @@ def _items(text, at, end):
 
 
 def _string(text, at):
+    """Parse a string whose opening quote is just before ``offset``."""
     parts, start = [], at - 1
     while text[at : at + 1] != '"':
         letter = text[at : at + 1]

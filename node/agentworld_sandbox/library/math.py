@@ -1,4 +1,4 @@
-"""The interpreter's own mathematics, and what it lacks."""
+"""Python's ``math`` for rule scripts: MicroPython's C functions, and Python versions of those that it lacks."""
 
 from umath import (
     acos, acosh, asin, asinh, atan, atan2, atanh, cbrt, ceil, copysign, cos, cosh, degrees, e, erf, erfc, exp, exp2,
@@ -56,6 +56,7 @@ def dist(p, q):
 
 
 def fsum(items):
+    """Sum exactly and round once. Every finite float is a multiple of 2**-1074, so the sum is a scaled integer."""
     total, others = 0, 0.0
     for item in items:
         if isfinite(item):

@@ -1,6 +1,6 @@
-"""Averages and spread of integers and floats, as in Python's statistics.
+"""A subset of Python's ``statistics`` for rule scripts: averages and spread of integers and floats.
 
-Sums are exact and rounded once at the end, so results equal Python's to the last digit.
+Sums are exact and rounded once at the end, so results equal CPython's to the last digit.
 """
 
 from math import frexp, fsum, isfinite, isqrt, ldexp
@@ -143,6 +143,7 @@ def _variance(data, center, divisor):
 
 
 def _quotient(numerator, denominator, data):
+    """Divide, and return an int if the division is exact and all data points are integers, as CPython does."""
     if numerator % denominator == 0 and _all_integers(data):
         return numerator // denominator
     return numerator / denominator

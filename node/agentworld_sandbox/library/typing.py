@@ -1,4 +1,4 @@
-"""Names for annotations, which the interpreter does not read."""
+"""A stub of Python's ``typing`` for rule scripts. MicroPython ignores annotations, so the names only have to exist."""
 
 TYPE_CHECKING = False
 TypedDict = dict
@@ -6,6 +6,9 @@ Protocol = object
 
 
 class _Anything:
+    """A placeholder for any name in ``typing``. It can be subscripted, joined with ``|``, called or used as a
+    decorator.
+    """
     def __call__(self, *given, **named):
         return given[-1] if given and callable(given[-1]) else self
 
