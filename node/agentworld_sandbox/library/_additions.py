@@ -21,24 +21,24 @@ class _Rest:
 
 def _spread(items):
     """Return a list, tuple or set with each ``_Star`` replaced by its items."""
-    whole = []
+    result = []
     for item in items:
         if isinstance(item, _Star):
-            whole.extend(item.items)
+            result.extend(item.items)
         else:
-            whole.append(item)
-    return type(items)(whole)
+            result.append(item)
+    return type(items)(result)
 
 
 def _merge(items):
     """Return a dict with each ``_Rest`` entry replaced by the entries of its value."""
-    whole = {}
+    result = {}
     for key, value in items.items():
         if isinstance(key, _Rest):
-            whole.update(value)
+            result.update(value)
         else:
-            whole[key] = value
-    return whole
+            result[key] = value
+    return result
 
 
 def _capitalize(text):
@@ -47,10 +47,10 @@ def _capitalize(text):
 
 
 def _title(text):
-    letters, inside = [], False
+    letters, in_word = [], False
     for letter in text:
-        letters.append(letter.lower() if inside else _capitalize(letter))
-        inside = letter.isalpha()
+        letters.append(letter.lower() if in_word else _capitalize(letter))
+        in_word = letter.isalpha()
     return "".join(letters)
 
 
@@ -60,10 +60,10 @@ def _zfill(text, width):
 
 
 def _center(text, width, fill=" "):
-    room = max(width - len(text), 0)
+    padding = max(width - len(text), 0)
     # With odd padding, the extra character goes to the left only if the width is odd too, as in CPython.
-    left = room // 2 + (room & width & 1)
-    return fill * left + text + fill * (room - left)
+    left = padding // 2 + (padding & width & 1)
+    return fill * left + text + fill * (padding - left)
 
 
 def _expandtabs(text, tabsize=8):
@@ -93,28 +93,28 @@ def _translate(text, table):
     parts = []
     for letter in text:
         try:
-            new = table[ord(letter)]
+            replacement = table[ord(letter)]
         except LookupError:
-            new = letter
-        if isinstance(new, int):
-            parts.append(chr(new))
-        elif new is not None:
-            parts.append(new)
+            replacement = letter
+        if isinstance(replacement, int):
+            parts.append(chr(replacement))
+        elif replacement is not None:
+            parts.append(replacement)
     return "".join(parts)
 
 
-def _ratio(number):
+def _as_integer_ratio(number):
     """Implement ``float.as_integer_ratio``."""
     # The difference is NaN for an infinity or a NaN, and zero for any other float.
     if number - number != 0:
         raise (OverflowError if number == number else ValueError)("cannot convert this float to integer ratio")
-    below = 1
+    denominator = 1
     while number != int(number):
-        number, below = number * 2, below * 2
-    return int(number), below
+        number, denominator = number * 2, denominator * 2
+    return int(number), denominator
 
 
-_NUMBER = {"conjugate": lambda number: number, "imag": (lambda number: 0 * number,), "real": (lambda number: number,)}
+_NUMBER_METHODS = {"conjugate": lambda number: number, "imag": (lambda number: 0 * number,), "real": (lambda number: number,)}
 
 METHODS = {
     str: {
@@ -148,12 +148,12 @@ METHODS = {
         "denominator": (lambda number: 1,),
         "is_integer": lambda number: True,
         "numerator": (lambda number: number,),
-        **_NUMBER,
+        **_NUMBER_METHODS,
     },
     float: {
-        "as_integer_ratio": _ratio,
+        "as_integer_ratio": _as_integer_ratio,
         "is_integer": lambda number: number - number == 0 and number == int(number),
-        **_NUMBER,
+        **_NUMBER_METHODS,
     },
     bytes: {"rsplit": _rsplit},
     bytearray: {"rsplit": _rsplit},

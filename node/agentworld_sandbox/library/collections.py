@@ -6,16 +6,16 @@ from ucollections import namedtuple as _namedtuple
 
 def namedtuple(typename, field_names, *, defaults=()):
     names = tuple(field_names.replace(",", " ").split() if isinstance(field_names, str) else field_names)
-    kind, defaults = _namedtuple(typename, names), tuple(defaults or ())
-    later = dict(zip(names[len(names) - len(defaults) :], defaults))
-    METHODS[kind] = {
+    cls, defaults = _namedtuple(typename, names), tuple(defaults or ())
+    field_defaults = dict(zip(names[len(names) - len(defaults) :], defaults))
+    METHODS[cls] = {
         "_asdict": lambda self: dict(zip(names, self)),
-        "_field_defaults": (lambda _: later,),
+        "_field_defaults": (lambda _: field_defaults,),
         "_fields": (lambda _: names,),
-        "_make": lambda items: kind(*items),
-        "_replace": lambda self, **changes: kind(**{**dict(zip(names, self)), **changes}),
+        "_make": lambda items: cls(*items),
+        "_replace": lambda self, **changes: cls(**{**dict(zip(names, self)), **changes}),
     }
-    return kind
+    return cls
 
 
 class OrderedDict(dict):
@@ -46,9 +46,9 @@ class OrderedDict(dict):
 
 
 class defaultdict(dict):
-    def __init__(self, default_factory=None, *given, **named):
+    def __init__(self, default_factory=None, *args, **kwargs):
         super().__init__()
-        self.update(*given, **named)
+        self.update(*args, **kwargs)
         self.default_factory = default_factory
 
     def __missing__(self, key):
@@ -70,9 +70,9 @@ class defaultdict(dict):
 
 
 class Counter(dict):
-    def __init__(self, items=(), **named):
+    def __init__(self, items=(), **kwargs):
         super().__init__()
-        self.update(items, **named)
+        self.update(items, **kwargs)
 
     def __missing__(self, key):
         return 0
@@ -96,17 +96,17 @@ class Counter(dict):
     def __copy__(self):
         return self.copy()
 
-    def update(self, items=(), **named):
-        for key, times in _times(items, named):
-            self[key] = self.get(key, 0) + times
+    def update(self, items=(), **kwargs):
+        for key, count in _count_pairs(items, kwargs):
+            self[key] = self.get(key, 0) + count
 
-    def subtract(self, items=(), **named):
-        for key, times in _times(items, named):
-            self[key] = self.get(key, 0) - times
+    def subtract(self, items=(), **kwargs):
+        for key, count in _count_pairs(items, kwargs):
+            self[key] = self.get(key, 0) - count
 
     def elements(self):
-        for key, times in self.items():
-            for _ in range(times):
+        for key, count in self.items():
+            for _ in range(count):
                 yield key
 
     def most_common(self, n=None):
@@ -115,36 +115,36 @@ class Counter(dict):
     def total(self):
         return sum(self.values())
 
-    def _with(self, other, combined):
+    def _combine(self, other, operation):
         """Combine the counts of two counters with a function, and keep only the positive results."""
-        return _positive({key: combined(self[key], other[key]) for key in [*self, *other]})
+        return _positive({key: operation(self[key], other[key]) for key in [*self, *other]})
 
     def __add__(self, other):
-        return self._with(other, lambda one, two: one + two)
+        return self._combine(other, lambda left, right: left + right)
 
     def __sub__(self, other):
-        return self._with(other, lambda one, two: one - two)
+        return self._combine(other, lambda left, right: left - right)
 
     def __or__(self, other):
-        return self._with(other, max)
+        return self._combine(other, max)
 
     def __and__(self, other):
-        return self._with(other, min)
+        return self._combine(other, min)
 
     def __pos__(self):
         return _positive(self)
 
     def __neg__(self):
-        return _positive({key: -times for key, times in self.items()})
+        return _positive({key: -count for key, count in self.items()})
 
 
-def _times(items, named):
+def _count_pairs(items, kwargs):
     """Return ``(key, count)`` pairs for the arguments of ``Counter.update``: a dict or an iterable, and keywords."""
-    return [*(items.items() if isinstance(items, dict) else [(item, 1) for item in items]), *named.items()]
+    return [*(items.items() if isinstance(items, dict) else [(item, 1) for item in items]), *kwargs.items()]
 
 
 def _positive(counts):
-    return Counter({key: times for key, times in counts.items() if times > 0})
+    return Counter({key: count for key, count in counts.items() if count > 0})
 
 
 class deque:
@@ -221,14 +221,14 @@ class deque:
     def __contains__(self, item):
         return item in self._items
 
-    def __getitem__(self, place):
-        return self._items[_place(place)]
+    def __getitem__(self, index):
+        return self._items[_check_index(index)]
 
-    def __setitem__(self, place, item):
-        self._items[_place(place)] = item
+    def __setitem__(self, index, item):
+        self._items[_check_index(index)] = item
 
-    def __delitem__(self, place):
-        del self._items[_place(place)]
+    def __delitem__(self, index):
+        del self._items[_check_index(index)]
 
     def __add__(self, other):
         return type(self)(self._items + other._items, self.maxlen)
@@ -250,8 +250,8 @@ class deque:
         return f"deque({self._items!r})" if self.maxlen is None else f"deque({self._items!r}, maxlen={self.maxlen})"
 
 
-def _place(place):
+def _check_index(index):
     """Return an index unchanged. Raises TypeError for a slice, which a deque does not support."""
-    if not isinstance(place, int):
+    if not isinstance(index, int):
         raise TypeError("sequence index must be integer, not 'slice'")
-    return place
+    return index

@@ -1,20 +1,20 @@
 """Python's ``copy`` for rule scripts: shallow and deep copies."""
 
-_FIXED = (int, float, str, bytes, bool, type(None), type, type(len), type(lambda: 0), range)
+_IMMUTABLE_TYPES = (int, float, str, bytes, bool, type(None), type, type(len), type(lambda: 0), range)
 
 
 def copy(value):
-    if isinstance(value, _FIXED) or isinstance(value, (tuple, frozenset)):
+    if isinstance(value, _IMMUTABLE_TYPES) or isinstance(value, (tuple, frozenset)):
         return value
     if type(value) in (list, dict, set, bytearray):
         return type(value)(value)
     if hasattr(value, "__copy__"):
         return value.__copy__()
-    return _rebuilt(value, lambda part: part, {})
+    return _reconstruct(value, lambda part: part, {})
 
 
 def deepcopy(value, memo=None):
-    if isinstance(value, _FIXED):
+    if isinstance(value, _IMMUTABLE_TYPES):
         return value
     memo = {} if memo is None else memo
     if id(value) in memo:
@@ -32,32 +32,32 @@ def deepcopy(value, memo=None):
     elif type(value) is bytearray:
         new = bytearray(value)
     else:
-        return _rebuilt(value, lambda part: deepcopy(part, memo), memo)
+        return _reconstruct(value, lambda part: deepcopy(part, memo), memo)
     memo[id(value)] = new, value
     return new
 
 
-def _rebuilt(value, copied, memo):
+def _reconstruct(value, copy_part, memo):
     """Create a new object of the same type, and fill it with ``copy_part`` of each item and attribute.
 
     The new object is entered into ``memo`` first, because its parts may refer back to it.
     """
-    plain, kind = (list, dict, set), type(value)
-    new = kind() if kind in plain else object.__new__(kind)
+    containers, cls = (list, dict, set), type(value)
+    new = cls() if cls in containers else object.__new__(cls)
     memo[id(value)] = new, value
-    if isinstance(value, plain):
+    if isinstance(value, containers):
         source, target = value, new
-        if kind not in plain:  # a subclass of a container: bypass the methods that it overrides
-            while kind.__bases__[0] not in plain:
-                kind = kind.__bases__[0]
-            source, target = super(kind, value), super(kind, new)
+        if cls not in containers:  # a subclass of a container: bypass the methods that it overrides
+            while cls.__bases__[0] not in containers:
+                cls = cls.__bases__[0]
+            source, target = super(cls, value), super(cls, new)
             target.__init__()
         if isinstance(value, dict):
-            target.update([(copied(key), copied(item)) for key, item in source.items()])
+            target.update([(copy_part(key), copy_part(item)) for key, item in source.items()])
         elif isinstance(value, list):
-            target.extend([copied(item) for item in value])
+            target.extend([copy_part(item) for item in value])
         else:
-            target.update([copied(item) for item in value])
+            target.update([copy_part(item) for item in value])
     for name, item in getattr(value, "__dict__", {}).items():
-        object.__setattr__(new, name, copied(item))
+        object.__setattr__(new, name, copy_part(item))
     return new

@@ -25,7 +25,7 @@ class Field:
         self.name = ""
         self.default, self.default_factory, self.init, self.repr = default, default_factory, init, repr
         self.hash, self.compare, self.metadata, self.kw_only = hash, compare, metadata or {}, kw_only
-        self.only_given = False
+        self.is_init_var = False
 
 
 def field(
@@ -37,30 +37,30 @@ def field(
     return Field(default, default_factory, init, repr, hash, compare, metadata, kw_only)
 
 
-def _fields_of(cls, kw_only):
+def _collect_fields(cls, kw_only):
     """Return a class's fields by name, inherited ones first, and replace its Field attributes with their defaults."""
-    found = {}
+    by_name = {}
     for base in reversed(cls.__bases__):
-        found.update(getattr(base, "_all_fields", {}))
-    own = cls.__dict__
-    for name in own.get("__annotations__", ()):
+        by_name.update(getattr(base, "_all_fields", {}))
+    namespace = cls.__dict__
+    for name in namespace.get("__annotations__", ()):
         if name == "*":
             kw_only = True
             continue
-        only_given, name = name[0] == "!", name.lstrip("!")
-        default = own.get(name, MISSING)
-        one = default if isinstance(default, Field) else field(default=default)
-        if isinstance(one.default, (list, dict, set)):
-            kind = type(one.default)
+        is_init_var, name = name[0] == "!", name.lstrip("!")
+        default = namespace.get(name, MISSING)
+        spec = default if isinstance(default, Field) else field(default=default)
+        if isinstance(spec.default, (list, dict, set)):
+            kind = type(spec.default)
             raise ValueError(f"mutable default {kind} for field {name} is not allowed: use default_factory")
-        one.name, one.only_given = name, only_given
-        one.kw_only = kw_only if one.kw_only is MISSING else one.kw_only
-        found[name] = one
-        if one.default is not MISSING:
-            setattr(cls, name, one.default)
-        elif name in own:
+        spec.name, spec.is_init_var = name, is_init_var
+        spec.kw_only = kw_only if spec.kw_only is MISSING else spec.kw_only
+        by_name[name] = spec
+        if spec.default is not MISSING:
+            setattr(cls, name, spec.default)
+        elif name in namespace:
             delattr(cls, name)
-    return found
+    return by_name
 
 
 def dataclass(
@@ -68,87 +68,87 @@ def dataclass(
     kw_only=False, slots=False
 ):  # fmt: skip
     if cls is None:
-        return lambda given: dataclass(
-            given, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only
+        return lambda args: dataclass(
+            args, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only
         )
     if order and not eq:
         raise ValueError("eq must be true if order is true")
-    own, every = cls.__dict__, _fields_of(cls, kw_only)
-    fields = [one for one in every.values() if not one.only_given]
-    places = [one.name for one in every.values() if one.init and not one.kw_only]
-    after = ""
-    for name in places:
-        one = every[name]
-        if one.default is not MISSING or one.default_factory is not MISSING:
-            after = name
-        elif after:
-            raise TypeError(f"non-default argument '{name}' follows default argument '{after}'")
-    compared = [one.name for one in fields if one.compare]
+    namespace, all_fields = cls.__dict__, _collect_fields(cls, kw_only)
+    fields = [spec for spec in all_fields.values() if not spec.is_init_var]
+    positional = [spec.name for spec in all_fields.values() if spec.init and not spec.kw_only]
+    last_default = ""
+    for name in positional:
+        spec = all_fields[name]
+        if spec.default is not MISSING or spec.default_factory is not MISSING:
+            last_default = name
+        elif last_default:
+            raise TypeError(f"non-default argument '{name}' follows default argument '{last_default}'")
+    compared = [spec.name for spec in fields if spec.compare]
 
-    def make(self, *given, **named):
-        if len(given) > len(places):
-            raise TypeError(f"{cls.__name__}() takes {len(places)} values by their places, not {len(given)}")
-        values, more = dict(zip(places, given)), []
-        for name in named:
-            if name in values or name not in every or not every[name].init:
+    def initialize(self, *args, **kwargs):
+        if len(args) > len(positional):
+            raise TypeError(f"{cls.__name__}() takes {len(positional)} values by their places, not {len(args)}")
+        values, init_vars = dict(zip(positional, args)), []
+        for name in kwargs:
+            if name in values or name not in all_fields or not all_fields[name].init:
                 raise TypeError(f"{cls.__name__}() got an unexpected or a second value for '{name}'")
-        values.update(named)
-        for name, one in every.items():
+        values.update(kwargs)
+        for name, spec in all_fields.items():
             if name in values:
                 value = values[name]
-            elif one.default_factory is not MISSING:
-                value = one.default_factory()
-            elif one.default is not MISSING:
-                value = one.default
-            elif one.init:
+            elif spec.default_factory is not MISSING:
+                value = spec.default_factory()
+            elif spec.default is not MISSING:
+                value = spec.default
+            elif spec.init:
                 raise TypeError(f"{cls.__name__}() missing a value for '{name}'")
             else:
                 continue
-            if one.only_given:
-                more.append(value)
+            if spec.is_init_var:
+                init_vars.append(value)
             else:
                 object.__setattr__(self, name, value)
         if hasattr(self, "__post_init__"):
-            self.__post_init__(*more)
+            self.__post_init__(*init_vars)
 
     def as_text(self):
-        parts = [f"{one.name}={getattr(self, one.name)!r}" for one in fields if one.repr]
+        parts = [f"{spec.name}={getattr(self, spec.name)!r}" for spec in fields if spec.repr]
         return type(self).__name__ + "(" + ", ".join(parts) + ")"
 
-    def fixed(self, name, value=None):
+    def reject_change(self, name, value=None):
         raise FrozenInstanceError(f"cannot assign to field '{name}'")
 
-    def key(self):
+    def comparison_key(self):
         return tuple([getattr(self, name) for name in compared])
 
-    def ordered(name, compare):
+    def add_ordering(name, compare):
         def method(self, other):
-            return compare(key(self), key(other)) if type(self) is type(other) else NotImplemented
+            return compare(comparison_key(self), comparison_key(other)) if type(self) is type(other) else NotImplemented
 
-        if name in own:
+        if name in namespace:
             raise TypeError(f"Cannot overwrite attribute {name} in class {cls.__name__}")
         setattr(cls, name, method)
 
-    cls._all_fields = every
-    cls.__dataclass_fields__ = {one.name: one for one in fields}
+    cls._all_fields = all_fields
+    cls.__dataclass_fields__ = {spec.name: spec for spec in fields}
     if init:
-        cls.__init__ = make
-    if repr and "__repr__" not in own:
+        cls.__init__ = initialize
+    if repr and "__repr__" not in namespace:
         cls.__repr__ = as_text
-    if eq and "__eq__" not in own:
-        cls.__eq__ = lambda self, other: key(self) == key(other) if type(self) is type(other) else NotImplemented
-    hashed = [one.name for one in fields if (one.compare if one.hash is None else one.hash)]
-    if unsafe_hash or (eq and frozen and "__hash__" not in own):
+    if eq and "__eq__" not in namespace:
+        cls.__eq__ = lambda self, other: comparison_key(self) == comparison_key(other) if type(self) is type(other) else NotImplemented
+    hashed = [spec.name for spec in fields if (spec.compare if spec.hash is None else spec.hash)]
+    if unsafe_hash or (eq and frozen and "__hash__" not in namespace):
         cls.__hash__ = lambda self: hash(tuple([getattr(self, name) for name in hashed]))
-    elif eq and "__hash__" not in own:
+    elif eq and "__hash__" not in namespace:
         cls.__hash__ = None
     if frozen:
-        cls.__setattr__ = cls.__delattr__ = fixed
+        cls.__setattr__ = cls.__delattr__ = reject_change
     if order:
-        ordered("__lt__", lambda one, other: one < other)
-        ordered("__le__", lambda one, other: one <= other)
-        ordered("__gt__", lambda one, other: one > other)
-        ordered("__ge__", lambda one, other: one >= other)
+        add_ordering("__lt__", lambda spec, other: spec < other)
+        add_ordering("__le__", lambda spec, other: spec <= other)
+        add_ordering("__gt__", lambda spec, other: spec > other)
+        add_ordering("__ge__", lambda spec, other: spec >= other)
     return cls
 
 
@@ -162,34 +162,34 @@ def fields(class_or_instance):
     return tuple(class_or_instance.__dataclass_fields__.values())
 
 
-def _plain(value, made):
+def _convert(value, factory):
     """Recursively copy a value, and convert each dataclass in it by calling ``factory`` with its (name, value)
     pairs.
     """
     if is_dataclass(value) and not isinstance(value, type):
-        return made([(one.name, _plain(getattr(value, one.name), made)) for one in fields(value)])
+        return factory([(spec.name, _convert(getattr(value, spec.name), factory)) for spec in fields(value)])
     if isinstance(value, tuple) and hasattr(value, "_fields"):
-        return type(value)(*[_plain(item, made) for item in value])
+        return type(value)(*[_convert(item, factory) for item in value])
     if isinstance(value, (list, tuple)):
-        return type(value)([_plain(item, made) for item in value])
+        return type(value)([_convert(item, factory) for item in value])
     if isinstance(value, dict):
-        return {_plain(key, made): _plain(item, made) for key, item in value.items()}
+        return {_convert(key, factory): _convert(item, factory) for key, item in value.items()}
     return copy.deepcopy(value)
 
 
 def asdict(obj, *, dict_factory=dict):
     if isinstance(obj, type):
         raise TypeError("asdict() should be called on dataclass instances")
-    return _plain(obj, dict_factory)
+    return _convert(obj, dict_factory)
 
 
 def astuple(obj, *, tuple_factory=tuple):
-    return _plain(obj, lambda pairs: tuple_factory([value for _, value in pairs]))
+    return _convert(obj, lambda pairs: tuple_factory([value for _, value in pairs]))
 
 
 def replace(obj, **changes):
-    values = {one.name: getattr(obj, one.name) for one in fields(obj) if one.init}
-    for one in fields(obj):
-        if not one.init and one.name in changes:
-            raise TypeError(f"field {one.name} is declared with init=False, it cannot be specified with replace()")
+    values = {spec.name: getattr(obj, spec.name) for spec in fields(obj) if spec.init}
+    for spec in fields(obj):
+        if not spec.init and spec.name in changes:
+            raise TypeError(f"field {spec.name} is declared with init=False, it cannot be specified with replace()")
     return type(obj)(**{**values, **changes})

@@ -1,12 +1,12 @@
 """A subset of Python's ``functools`` for rule scripts."""
 
-_NOTHING = object()
+_MISSING = object()
 
 
-def reduce(function, items, initial=_NOTHING):
+def reduce(function, items, initial=_MISSING):
     items = iter(items)
-    value = next(items, _NOTHING) if initial is _NOTHING else initial
-    if value is _NOTHING:
+    value = next(items, _MISSING) if initial is _MISSING else initial
+    if value is _MISSING:
         raise TypeError("reduce() of empty iterable with no initial value")
     for item in items:
         value = function(value, item)
@@ -17,8 +17,8 @@ class partial:
     def __init__(self, func, *args, **keywords):
         self.func, self.args, self.keywords = func, args, keywords
 
-    def __call__(self, *more, **others):
-        return self.func(*self.args, *more, **{**self.keywords, **others})
+    def __call__(self, *args, **kwargs):
+        return self.func(*self.args, *args, **{**self.keywords, **kwargs})
 
 
 def wraps(_):
@@ -32,13 +32,13 @@ def lru_cache(maxsize=128, typed=False):
 
 
 def cache(function):
-    known = {}
+    results = {}
 
-    def call(*given, **named):
-        key = (given, tuple(named.items())) if named else given
-        if key not in known:
-            known[key] = function(*given, **named)
-        return known[key]
+    def call(*args, **kwargs):
+        key = (args, tuple(kwargs.items())) if kwargs else args
+        if key not in results:
+            results[key] = function(*args, **kwargs)
+        return results[key]
 
     return call
 
@@ -48,21 +48,21 @@ class cached_property:
         self._function = function
         self._name = function.__name__
 
-    def __get__(self, one, _):
-        if one is None:
+    def __get__(self, instance, _):
+        if instance is None:
             return self
-        value = self._function(one)
-        setattr(one, self._name, value)
+        value = self._function(instance)
+        setattr(instance, self._name, value)
         return value
 
 
 def total_ordering(cls):
-    own = cls.__dict__
-    if "__lt__" in own:
+    namespace = cls.__dict__
+    if "__lt__" in namespace:
         less = cls.__lt__
-    elif "__gt__" in own:
+    elif "__gt__" in namespace:
         less = lambda self, other: not self > other and self != other
-    elif "__le__" in own:
+    elif "__le__" in namespace:
         less = lambda self, other: self <= other and self != other
     else:
         less = lambda self, other: not self >= other
@@ -72,7 +72,7 @@ def total_ordering(cls):
         ("__le__", lambda self, other: less(self, other) or self == other),
         ("__ge__", lambda self, other: not less(self, other)),
     ):
-        if name not in own:
+        if name not in namespace:
             setattr(cls, name, compare)
     return cls
 

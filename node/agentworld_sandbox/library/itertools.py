@@ -5,8 +5,8 @@ Unlike in CPython, ``cycle`` reads its whole input first, and ``groupby`` each w
 
 
 class chain:
-    def __new__(cls, *several):
-        return cls.from_iterable(several)
+    def __new__(cls, *iterables):
+        return cls.from_iterable(iterables)
 
     @staticmethod
     def from_iterable(several):
@@ -42,15 +42,15 @@ def islice(items, *bounds):
 
 
 def _islice(items, start, stop, step):
-    place = 0
-    while stop is None or place < stop:
+    index = 0
+    while stop is None or index < stop:
         for item in items:
             break
         else:
             return
-        if place >= start and (place - start) % step == 0:
+        if index >= start and (index - start) % step == 0:
             yield item
-        place += 1
+        index += 1
 
 
 def takewhile(wanted, items):
@@ -116,71 +116,71 @@ def batched(items, n, *, strict=False):
 
 
 def tee(items, n=2):
-    items, known = iter(items), []
+    items, buffer = iter(items), []
 
-    def one():
-        place = 0
+    def reader():
+        index = 0
         while True:
-            if place == len(known):
+            if index == len(buffer):
                 for item in items:
-                    known.append(item)
+                    buffer.append(item)
                     break
                 else:
                     return
-            yield known[place]
-            place += 1
+            yield buffer[index]
+            index += 1
 
-    return tuple([one() for _ in range(n)])
+    return tuple([reader() for _ in range(n)])
 
 
-def zip_longest(*several, fillvalue=None):
-    several, end = [iter(items) for items in several], object()
+def zip_longest(*iterables, fillvalue=None):
+    iterables, exhausted = [iter(items) for items in iterables], object()
     while True:
-        row = [next(items, end) for items in several]
-        if all([item is end for item in row]):
+        row = [next(items, exhausted) for items in iterables]
+        if all([item is exhausted for item in row]):
             return
-        yield tuple([fillvalue if item is end else item for item in row])
+        yield tuple([fillvalue if item is exhausted else item for item in row])
 
 
 def groupby(items, key=None):
-    group, name = [], None
+    group, group_key = [], None
     for item in items:
-        own = item if key is None else key(item)
-        if group and own != name:
-            yield name, iter(group)
+        item_key = item if key is None else key(item)
+        if group and item_key != group_key:
+            yield group_key, iter(group)
             group = []
         if not group:
-            name = own
+            group_key = item_key
         group.append(item)
     if group:
-        yield name, iter(group)
+        yield group_key, iter(group)
 
 
-def product(*several, repeat=1):
+def product(*iterables, repeat=1):
     rows = [()]
-    for items in [tuple(items) for items in several] * repeat:
+    for items in [tuple(items) for items in iterables] * repeat:
         rows = [row + (item,) for row in rows for item in items]
     yield from rows
 
 
-def _choices(items, size, rest):
+def _choices(items, size, remaining):
     """Yield all tuples of ``size`` items. ``remaining(items, index)`` returns the candidates after choosing an item."""
     if size == 0:
         yield ()
         return
-    for place, item in enumerate(items):
-        for more in _choices(rest(items, place), size - 1, rest):
-            yield (item,) + more
+    for index, item in enumerate(items):
+        for tail in _choices(remaining(items, index), size - 1, remaining):
+            yield (item,) + tail
 
 
 def permutations(items, r=None):
     items = tuple(items)
-    return _choices(items, len(items) if r is None else r, lambda all, place: all[:place] + all[place + 1 :])
+    return _choices(items, len(items) if r is None else r, lambda pool, index: pool[:index] + pool[index + 1 :])
 
 
 def combinations(items, r):
-    return _choices(tuple(items), r, lambda all, place: all[place + 1 :])
+    return _choices(tuple(items), r, lambda pool, index: pool[index + 1 :])
 
 
 def combinations_with_replacement(items, r):
-    return _choices(tuple(items), r, lambda all, place: all[place:])
+    return _choices(tuple(items), r, lambda pool, index: pool[index:])

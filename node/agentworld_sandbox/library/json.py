@@ -4,9 +4,9 @@ The parser is recursive descent. Each ``_parse`` function takes the text and an 
 offset after it.
 """
 
-_SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b", "\f": "\\f"}
-_LONG = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "f": "\f", "/": "/", "\\": "\\", '"': '"'}
-_WORDS = {
+_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b", "\f": "\\f"}
+_UNESCAPES = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "f": "\f", "/": "/", "\\": "\\", '"': '"'}
+_CONSTANTS = {
     "null": None, "true": True, "false": False,
     "NaN": float("nan"), "Infinity": float("inf"), "-Infinity": -float("inf"),
 }  # fmt: skip
@@ -16,17 +16,17 @@ class JSONDecodeError(ValueError):
     pass
 
 
-def _wrong(why, text, at):
-    line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
-    return JSONDecodeError(f"{why}: line {line} column {column} (char {at})")
+def _decode_error(message, text, offset):
+    line, column = text.count("\n", 0, offset) + 1, offset - text.rfind("\n", 0, offset)
+    return JSONDecodeError(f"{message}: line {line} column {column} (char {offset})")
 
 
-def _text(value, ascii_only):
+def _encode_string(value, ascii_only):
     parts = []
     for letter in value:
         code = ord(letter)
-        if letter in _SHORT:
-            letter = _SHORT[letter]
+        if letter in _ESCAPES:
+            letter = _ESCAPES[letter]
         elif code > 0xFFFF and ascii_only:
             code -= 0x10000
             letter = "\\u%04x\\u%04x" % (0xD800 + (code >> 10), 0xDC00 + (code & 0x3FF))
@@ -36,7 +36,7 @@ def _text(value, ascii_only):
     return '"' + "".join(parts) + '"'
 
 
-def _plain(value):
+def _encode_scalar(value):
     """Return the JSON text for None, a boolean or a number, or None for any other value."""
     if value is None:
         return "null"
@@ -55,132 +55,132 @@ def dumps(
     comma, colon = separators or (", " if indent is None else ",", ": ")
     step = " " * indent if isinstance(indent, int) else indent
 
-    def written(value, line):
+    def encode(value, newline):
         if isinstance(value, str):
-            return _text(value, ensure_ascii)
-        plain = _plain(value)
-        if plain is not None:
-            return plain
-        inner = "" if step is None else line + step
+            return _encode_string(value, ensure_ascii)
+        scalar = _encode_scalar(value)
+        if scalar is not None:
+            return scalar
+        inner = "" if step is None else newline + step
         if isinstance(value, dict):
-            parts, ends = [], "{}"
+            parts, brackets = [], "{}"
             for key, item in sorted(value.items()) if sort_keys else value.items():
-                name = key if isinstance(key, str) else _plain(key)
+                name = key if isinstance(key, str) else _encode_scalar(key)
                 if name is not None:
-                    parts.append(_text(name, ensure_ascii) + colon + written(item, inner))
+                    parts.append(_encode_string(name, ensure_ascii) + colon + encode(item, inner))
                 elif not skipkeys:
                     kind = type(key).__name__
                     raise TypeError(f"keys must be str, int, float, bool or None, not {kind}")
         elif isinstance(value, (list, tuple)):
-            parts, ends = [written(item, inner) for item in value], "[]"
+            parts, brackets = [encode(item, inner) for item in value], "[]"
         elif default is None:
             raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
         else:
-            return written(default(value), line)
+            return encode(default(value), newline)
         if step is None or not parts:
-            return ends[0] + comma.join(parts) + ends[1]
-        return ends[0] + inner + (comma + inner).join(parts) + line + ends[1]
+            return brackets[0] + comma.join(parts) + brackets[1]
+        return brackets[0] + inner + (comma + inner).join(parts) + newline + brackets[1]
 
-    return written(obj, "\n")
+    return encode(obj, "\n")
 
 
 def loads(s):
     text = s if isinstance(s, str) else s.decode()
-    value, at = _value(text, _blank(text, 0))
-    at = _blank(text, at)
-    if at != len(text):
-        raise _wrong("Extra data", text, at)
+    value, offset = _parse_value(text, _skip_whitespace(text, 0))
+    offset = _skip_whitespace(text, offset)
+    if offset != len(text):
+        raise _decode_error("Extra data", text, offset)
     return value
 
 
-def _blank(text, at):
-    while text[at : at + 1] and text[at] in " \t\r\n":
-        at += 1
-    return at
+def _skip_whitespace(text, offset):
+    while text[offset : offset + 1] and text[offset] in " \t\r\n":
+        offset += 1
+    return offset
 
 
-def _value(text, at):
-    first = text[at : at + 1]
+def _parse_value(text, offset):
+    first = text[offset : offset + 1]
     if first == '"':
-        return _string(text, at + 1)
+        return _parse_string(text, offset + 1)
     if first and first in "[{":
-        return _items(text, _blank(text, at + 1), "]" if first == "[" else "}")
-    for word, value in _WORDS.items():
-        if text[at : at + len(word)] == word:
-            return value, at + len(word)
-    first_digit = at + 1 if first == "-" else at
-    end = _digits(text, first_digit)
+        return _parse_container(text, _skip_whitespace(text, offset + 1), "]" if first == "[" else "}")
+    for word, value in _CONSTANTS.items():
+        if text[offset : offset + len(word)] == word:
+            return value, offset + len(word)
+    first_digit = offset + 1 if first == "-" else offset
+    end = _skip_digits(text, first_digit)
     if end == first_digit:
-        raise _wrong("Expecting value", text, at)
-    whole = end
-    if text[end : end + 1] == "." and _digits(text, end + 1) > end + 1:
-        end = _digits(text, end + 1)
+        raise _decode_error("Expecting value", text, offset)
+    integer_end = end
+    if text[end : end + 1] == "." and _skip_digits(text, end + 1) > end + 1:
+        end = _skip_digits(text, end + 1)
     if text[end : end + 1] in ("e", "E"):
         exponent = end + 2 if text[end + 1 : end + 2] in ("+", "-") else end + 1
-        exponent_end = _digits(text, exponent)
+        exponent_end = _skip_digits(text, exponent)
         if exponent_end > exponent:
             end = exponent_end
-    return (int if end == whole else float)(text[at:end]), end
+    return (int if end == integer_end else float)(text[offset:end]), end
 
 
-def _digits(text, at):
+def _skip_digits(text, offset):
     """Return the offset after a run of digits. A leading zero of the integer part ends the run, as JSON requires."""
-    start = at
-    while text[at : at + 1] and text[at] in "0123456789":
-        at += 1
-        if at == start + 1 and text[start] == "0" and (start == 0 or text[start - 1] not in ".eE+-0123456789"):
+    start = offset
+    while text[offset : offset + 1] and text[offset] in "0123456789":
+        offset += 1
+        if offset == start + 1 and text[start] == "0" and (start == 0 or text[start - 1] not in ".eE+-0123456789"):
             break
-    return at
+    return offset
 
 
-def _items(text, at, end):
+def _parse_container(text, offset, closing):
     """Parse the items of an array or an object, up to the bracket ``closing``."""
-    found = [] if end == "]" else {}
+    container = [] if closing == "]" else {}
     is_first = True
-    while text[at : at + 1] != end or not is_first:
+    while text[offset : offset + 1] != closing or not is_first:
         if not is_first:
-            if text[at : at + 1] == end:
+            if text[offset : offset + 1] == closing:
                 break
-            if text[at : at + 1] != ",":
-                raise _wrong("Expecting ',' delimiter", text, at)
-            at = _blank(text, at + 1)
+            if text[offset : offset + 1] != ",":
+                raise _decode_error("Expecting ',' delimiter", text, offset)
+            offset = _skip_whitespace(text, offset + 1)
         is_first = False
-        if end == "]":
-            value, at = _value(text, at)
-            found.append(value)
+        if closing == "]":
+            value, offset = _parse_value(text, offset)
+            container.append(value)
         else:
-            if text[at : at + 1] != '"':
-                raise _wrong("Expecting property name enclosed in double quotes", text, at)
-            key, at = _string(text, at + 1)
-            at = _blank(text, at)
-            if text[at : at + 1] != ":":
-                raise _wrong("Expecting ':' delimiter", text, at)
-            found[key], at = _value(text, _blank(text, at + 1))
-        at = _blank(text, at)
-    return found, at + 1
+            if text[offset : offset + 1] != '"':
+                raise _decode_error("Expecting property name enclosed in double quotes", text, offset)
+            key, offset = _parse_string(text, offset + 1)
+            offset = _skip_whitespace(text, offset)
+            if text[offset : offset + 1] != ":":
+                raise _decode_error("Expecting ':' delimiter", text, offset)
+            container[key], offset = _parse_value(text, _skip_whitespace(text, offset + 1))
+        offset = _skip_whitespace(text, offset)
+    return container, offset + 1
 
 
-def _string(text, at):
+def _parse_string(text, offset):
     """Parse a string whose opening quote is just before ``offset``."""
-    parts, start = [], at - 1
-    while text[at : at + 1] != '"':
-        letter = text[at : at + 1]
+    parts, start = [], offset - 1
+    while text[offset : offset + 1] != '"':
+        letter = text[offset : offset + 1]
         if not letter:
-            raise _wrong("Unterminated string starting at", text, start)
+            raise _decode_error("Unterminated string starting at", text, start)
         if letter < " ":
-            raise _wrong("Invalid control character at", text, at)
+            raise _decode_error("Invalid control character at", text, offset)
         if letter == "\\":
-            at += 1
-            letter = text[at : at + 1]
+            offset += 1
+            letter = text[offset : offset + 1]
             if letter == "u":
-                code, at = int(text[at + 1 : at + 5], 16), at + 4
-                if 0xD800 <= code < 0xDC00 and text[at + 1 : at + 3] == "\\u":
-                    code, at = 0x10000 + ((code & 0x3FF) << 10) + (int(text[at + 3 : at + 7], 16) & 0x3FF), at + 6
+                code, offset = int(text[offset + 1 : offset + 5], 16), offset + 4
+                if 0xD800 <= code < 0xDC00 and text[offset + 1 : offset + 3] == "\\u":
+                    code, offset = 0x10000 + ((code & 0x3FF) << 10) + (int(text[offset + 3 : offset + 7], 16) & 0x3FF), offset + 6
                 letter = chr(code)
-            elif letter not in _LONG:
-                raise _wrong("Invalid \\escape", text, at - 1)
+            elif letter not in _UNESCAPES:
+                raise _decode_error("Invalid \\escape", text, offset - 1)
             else:
-                letter = _LONG[letter]
+                letter = _UNESCAPES[letter]
         parts.append(letter)
-        at += 1
-    return "".join(parts), at + 1
+        offset += 1
+    return "".join(parts), offset + 1

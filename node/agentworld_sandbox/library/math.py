@@ -52,23 +52,23 @@ def comb(n, k):
 
 
 def dist(p, q):
-    return hypot(*[one - other for one, other in zip(p, q, strict=True)])
+    return hypot(*[left - right for left, right in zip(p, q, strict=True)])
 
 
 def fsum(items):
     """Sum exactly and round once. Every finite float is a multiple of 2**-1074, so the sum is a scaled integer."""
-    total, others = 0, 0.0
+    total, non_finite = 0, 0.0
     for item in items:
         if isfinite(item):
-            number, below = float(item).as_integer_ratio()
-            total += number * ((1 << 1074) // below)
+            numerator, denominator = float(item).as_integer_ratio()
+            total += numerator * ((1 << 1074) // denominator)
         else:
-            others += item
-    return others or total / (1 << 1074)
+            non_finite += item
+    return non_finite or total / (1 << 1074)
 
 
 def sumprod(p, q):
-    return sum([one * other for one, other in zip(p, q, strict=True)])
+    return sum([left * right for left, right in zip(p, q, strict=True)])
 
 
 def ulp(x):

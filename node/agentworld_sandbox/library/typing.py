@@ -9,8 +9,8 @@ class _Anything:
     """A placeholder for any name in ``typing``. It can be subscripted, joined with ``|``, called or used as a
     decorator.
     """
-    def __call__(self, *given, **named):
-        return given[-1] if given and callable(given[-1]) else self
+    def __call__(self, *args, **kwargs):
+        return args[-1] if args and callable(args[-1]) else self
 
     def __getitem__(self, key):
         return self
