@@ -39,7 +39,7 @@ SignAgain = Callable[[ActionEnvelope, NonceWindow], ActionEnvelope]
 
 
 class Turns:
-    """Starts the submissions of one agent in order, with at most ``AT_ONCE`` in flight.
+    """Starts the submissions of one agent in order, with at most ``MAX_PARALLEL_DOWNLOADS`` in flight.
 
     A node waits only briefly for a missing earlier nonce. An earlier action must therefore not be queued for a free
     connection while later ones are sent, even through a different client. ``first`` and ``last`` bound the current run

@@ -36,7 +36,7 @@ from agentworld_core.messages import (
     WorldBlock,
 )
 
-AT_ONCE = 8
+MAX_PARALLEL_DOWNLOADS = 8
 """The number of blocks or documents that are downloaded concurrently."""
 # One call of `blocks` downloads no further blocks once it has this many bytes.
 MAX_RESULT_BYTES = 16 * 1024 * 1024
@@ -102,10 +102,10 @@ class BucketSource:
         rows = (await self._rows(start))[(start - 1) % PAGE_ROWS :][:limit]
         bundles, size = list[BlockBundle](), 0
         while rows and size < MAX_RESULT_BYTES:
-            results = await asyncio.gather(*map(self._bundle, rows[:AT_ONCE]))
+            results = await asyncio.gather(*map(self._bundle, rows[:MAX_PARALLEL_DOWNLOADS]))
             bundles += [bundle for bundle, _ in results]
             size += sum(length for _, length in results)
-            rows = rows[AT_ONCE:]
+            rows = rows[MAX_PARALLEL_DOWNLOADS:]
         return tuple(bundles)
 
     async def block(self, block: str | int) -> BlockBundle:
@@ -179,8 +179,8 @@ class BucketSource:
         """
         names = list(await self._store.sizes(f"{self.genesis_hash}/{folder}"))
         documents, size = dict[str, bytes](), 0
-        for end in range(len(names), 0, -AT_ONCE):
-            batch = names[max(0, end - AT_ONCE) : end]
+        for end in range(len(names), 0, -MAX_PARALLEL_DOWNLOADS):
+            batch = names[max(0, end - MAX_PARALLEL_DOWNLOADS) : end]
             contents = await asyncio.gather(*(self._store.get(name, limit=DEFAULT_LIMIT) for name in batch))
             size += sum(len(data or b"") for data in contents)
             if size > MAX_DOCUMENTS_BYTES and folder == "keys":  # old key backups accumulate without limit

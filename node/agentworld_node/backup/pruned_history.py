@@ -14,7 +14,7 @@ import time
 from collections.abc import AsyncIterator, Sequence
 
 from agentworld_client.bucket.object_store import explained_errors, open_store
-from agentworld_client.bucket.source import AT_ONCE, BucketSource
+from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
 from agentworld_core.blob_protocol import DATA_BYTES
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode
@@ -79,7 +79,7 @@ class PrunedHistory:
         async with self._reading() as source:
             while (height := start + len(bundles)) < end:
                 try:
-                    batch = await self._read_blocks(source, height, min(AT_ONCE, end - height))
+                    batch = await self._read_blocks(source, height, min(MAX_PARALLEL_DOWNLOADS, end - height))
                 except BucketUnavailable:
                     if not bundles:
                         raise
