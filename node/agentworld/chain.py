@@ -34,12 +34,12 @@ class MemoryChain:
         self.state = chain_from_genesis(genesis, sandbox=sandbox)
         self.blocks: list[tuple[BlockBundle, tuple[WorldEvent, ...], tuple[Receipt, ...]]] = []
         self._signer = signer
-        self._followers: list[asyncio.Future[None]] = []
+        self._waiters: list[asyncio.Future[None]] = []
         self._replayed: tuple[int, Tree] | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         # Tasks that wait for the next block belong to the original chain, so a copy starts without them.
-        return {**vars(self), "_followers": [], "_replayed": None}
+        return {**vars(self), "_waiters": [], "_replayed": None}
 
     def state_at(self, height: int | None) -> Tree:
         """Return the state after the block at ``height``. None means the newest block, and 0 means the genesis.
@@ -98,7 +98,7 @@ class MemoryChain:
     async def grown(self) -> None:
         """Wait until the next block is committed."""
         waiter = asyncio.get_running_loop().create_future()
-        self._followers.append(waiter)
+        self._waiters.append(waiter)
         await waiter
 
     def _commit_block(self, actions: Sequence[ActionEnvelope], time_ms: int, sizer: BlockSizer) -> Execution:
@@ -114,7 +114,7 @@ class MemoryChain:
         bundle, execution = certify_solo(self.state, assembly.block, assembly.batch, self._signer), assembly.execution
         self.state = execution.chain_after(bundle.block)
         self.blocks.append((bundle, execution.events, execution.receipts))
-        waiters, self._followers = self._followers, []
+        waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)

@@ -87,14 +87,14 @@ class _LoadedScript:
         identities = [_identify(function) for _, function in subscriptions.get(kind, [])]
         return identities.index(_identify(rule)) if _identify(rule) in identities else None
 
-    def call(self, given: dict[str, Any], world: StateReader) -> dict[str, Any]:
+    def call(self, call_input: dict[str, Any], world: StateReader) -> dict[str, Any]:
         """Call the script in MicroPython with decoded input, and return the decoded output. Raises CallFailed."""
-        data = {name: part if name == "ctx" else encode_value(part) for name, part in given.items()}
+        data = {name: part if name == "ctx" else encode_value(part) for name, part in call_input.items()}
         encoded = self._scripts.call(self._memory, encode_value(data), world).output
-        noun, stage = (ACTION, POST_ACTION) if "action" in given else ("event", POST_EVENT)
+        noun, stage = (ACTION, POST_ACTION) if "action" in call_input else ("event", POST_EVENT)
         trigger = Trigger(noun=noun, id="", kinds=(), document={}, caused_by="")
         # This raises the error that a world would report.
-        may_carry = isinstance(given["ctx"]["rule"], dict)
+        may_carry = isinstance(call_input["ctx"]["rule"], dict)
         parse_output(_MANIFEST, encoded, stage=stage, trigger=trigger, rules=MAX_PROTOCOL_VERSION, may_carry=may_carry)
         output: Any = decode_value(encoded)
         return {**output, **({"new_state": decode_value(output["new_state"])} if "new_state" in output else {})}

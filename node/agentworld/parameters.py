@@ -25,7 +25,7 @@ _TYPE_NAMES = {
     float: "a number",
     bytes: "bytes",
     tuple: "a list",
-    **{kind: says for kind, says, *_ in TYPES.values()},
+    **{kind: type_name for kind, type_name, *_ in TYPES.values()},
 }
 _SCALARS: dict[str, type] = {kind.__name__: kind for kind in (bool, int, float, str, bytes)} | {"None": type(None)}
 _JSON_WORDS = {"true": "True", "false": "False", "null": "None"}

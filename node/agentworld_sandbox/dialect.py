@@ -28,7 +28,8 @@ _TIME_REMEDY = "use action.time_ms or every_beat: every node must see the same t
 _IMPORT_REMEDIES = {
     "": "write the name of the file without dots", "agentworld": "import what rules need from agentworld itself",
     "enum": "use constants: RED = 1", "re": "use the methods of str", "decimal": "use integers",
-    "random": _RANDOM_REMEDY, "secrets": _RANDOM_REMEDY, "uuid": "use action.id", "time": _TIME_REMEDY, "datetime": _TIME_REMEDY,
+    "random": _RANDOM_REMEDY, "secrets": _RANDOM_REMEDY, "uuid": "use action.id",
+    "time": _TIME_REMEDY, "datetime": _TIME_REMEDY,
     **dict.fromkeys(("asyncio", "io", "logging", "os", "pathlib", "socket", "subprocess", "threading"), _IO_REMEDY),
 }  # fmt: skip
 _MODULE_ALIASES = {
@@ -123,13 +124,13 @@ def _find_too_deep_line(text: str) -> int:
     This is a binary search for the shortest prefix of the script that is both syntactically complete and too deep. If
     the prefix at a midpoint is incomplete, the search tries the following lines until one is complete.
     """
-    code_only = _STRING_OR_COMMENT.sub(lambda found: b"\n" * found[0].count(b"\n"), text.encode())
+    code_only = _STRING_OR_COMMENT.sub(lambda match: b"\n" * match[0].count(b"\n"), text.encode())
     lines, ends, depth = text.split("\n"), list[int](), 0
     for number, line in enumerate(code_only.split(b"\n"), 1):
         depth += sum(map(line.count, (b"(", b"[", b"{"))) - sum(map(line.count, (b")", b"]", b"}")))
         if not depth:  # a prefix that ends inside brackets cannot be complete
             ends.append(number)
-    low, high, found = 0, len(ends) - 1, len(lines)
+    low, high, deep_line = 0, len(ends) - 1, len(lines)
     while low < high:
         middle = (low + high) // 2
         for index in range(middle, high):
@@ -140,10 +141,10 @@ def _find_too_deep_line(text: str) -> int:
             high = middle
             continue
         if deep:
-            high, found = middle, ends[index]
+            high, deep_line = middle, ends[index]
         else:
             low = index + 1
-    return found
+    return deep_line
 
 
 def _is_too_deep(lines: list[str]) -> bool | None:
@@ -449,7 +450,7 @@ class _Edits:
 
 
 def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> None:
-    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_rewrite_starred(([a, _Star(b)]))``."""
+    """Rewrite a list, tuple or set with starred items, such as ``[a, *b]``, to ``_spread(([a, _Star(b)]))``."""
     stars = [element for element in node.elts if isinstance(element, ast.Starred)]
     if not stars or isinstance(getattr(node, "ctx", None), ast.Store):
         return

@@ -114,7 +114,11 @@ def _as_integer_ratio(number):
     return int(number), denominator
 
 
-_NUMBER_METHODS = {"conjugate": lambda number: number, "imag": (lambda number: 0 * number,), "real": (lambda number: number,)}
+_NUMBER_METHODS = {
+    "conjugate": lambda number: number,
+    "imag": (lambda number: 0 * number,),
+    "real": (lambda number: number,),
+}
 
 METHODS = {
     str: {

@@ -68,8 +68,8 @@ def dataclass(
     kw_only=False, slots=False
 ):  # fmt: skip
     if cls is None:
-        return lambda args: dataclass(
-            args, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only
+        return lambda target: dataclass(
+            target, init=init, repr=repr, eq=eq, order=order, unsafe_hash=unsafe_hash, frozen=frozen, kw_only=kw_only
         )
     if order and not eq:
         raise ValueError("eq must be true if order is true")
@@ -121,6 +121,9 @@ def dataclass(
     def comparison_key(self):
         return tuple([getattr(self, name) for name in compared])
 
+    def equals(self, other):
+        return comparison_key(self) == comparison_key(other) if type(self) is type(other) else NotImplemented
+
     def add_ordering(name, compare):
         def method(self, other):
             return compare(comparison_key(self), comparison_key(other)) if type(self) is type(other) else NotImplemented
@@ -136,7 +139,7 @@ def dataclass(
     if repr and "__repr__" not in namespace:
         cls.__repr__ = as_text
     if eq and "__eq__" not in namespace:
-        cls.__eq__ = lambda self, other: comparison_key(self) == comparison_key(other) if type(self) is type(other) else NotImplemented
+        cls.__eq__ = equals
     hashed = [spec.name for spec in fields if (spec.compare if spec.hash is None else spec.hash)]
     if unsafe_hash or (eq and frozen and "__hash__" not in namespace):
         cls.__hash__ = lambda self: hash(tuple([getattr(self, name) for name in hashed]))
@@ -145,10 +148,10 @@ def dataclass(
     if frozen:
         cls.__setattr__ = cls.__delattr__ = reject_change
     if order:
-        add_ordering("__lt__", lambda spec, other: spec < other)
-        add_ordering("__le__", lambda spec, other: spec <= other)
-        add_ordering("__gt__", lambda spec, other: spec > other)
-        add_ordering("__ge__", lambda spec, other: spec >= other)
+        add_ordering("__lt__", lambda left, right: left < right)
+        add_ordering("__le__", lambda left, right: left <= right)
+        add_ordering("__gt__", lambda left, right: left > right)
+        add_ordering("__ge__", lambda left, right: left >= right)
     return cls
 
 
@@ -163,9 +166,7 @@ def fields(class_or_instance):
 
 
 def _convert(value, factory):
-    """Recursively copy a value, and convert each dataclass in it by calling ``factory`` with its (name, value)
-    pairs.
-    """
+    """Copy a value recursively, replacing each dataclass with ``factory`` of its (name, value) pairs."""
     if is_dataclass(value) and not isinstance(value, type):
         return factory([(spec.name, _convert(getattr(value, spec.name), factory)) for spec in fields(value)])
     if isinstance(value, tuple) and hasattr(value, "_fields"):

@@ -175,7 +175,9 @@ def _parse_string(text, offset):
             if letter == "u":
                 code, offset = int(text[offset + 1 : offset + 5], 16), offset + 4
                 if 0xD800 <= code < 0xDC00 and text[offset + 1 : offset + 3] == "\\u":
-                    code, offset = 0x10000 + ((code & 0x3FF) << 10) + (int(text[offset + 3 : offset + 7], 16) & 0x3FF), offset + 6
+                    low_surrogate = int(text[offset + 3 : offset + 7], 16)
+                    code = 0x10000 + ((code & 0x3FF) << 10) + (low_surrogate & 0x3FF)
+                    offset += 6
                 letter = chr(code)
             elif letter not in _UNESCAPES:
                 raise _decode_error("Invalid \\escape", text, offset - 1)

@@ -6,9 +6,7 @@ Protocol = object
 
 
 class _Anything:
-    """A placeholder for any name in ``typing``. It can be subscripted, joined with ``|``, called or used as a
-    decorator.
-    """
+    """A placeholder for any name in ``typing``. It supports subscripts, ``|``, calls and use as a decorator."""
     def __call__(self, *args, **kwargs):
         return args[-1] if args and callable(args[-1]) else self
 

@@ -99,7 +99,7 @@ def test_in_a_fork_who_has_left_comes_back_with_a_key_of_that_world(town, tmp_pa
 async def test_rules_and_models_do_not_find_helpers(town):
     world = World(town)
     async with (
-        world.connect(agent="dev-town", key=world._signer("governance")) as dev,
+        world.connect(agent="dev-town", key=world._derive_signer("governance")) as dev,
         world.connect(agent="ada") as me,
     ):
         await dev.register()

@@ -101,7 +101,7 @@ async def test_a_rule_for_the_kind_act_is_an_ordinary_tool(tmp_path):
 async def test_read_hides_helpers_and_seals_as_look_does(tmp_path):
     world = World()
     (bob,) = world.agents(["bob"])
-    async with world.connect(agent="admin", key=world._signer("governance")) as helper:
+    async with world.connect(agent="admin", key=world._derive_signer("governance")) as helper:
         await helper.register()
     assert world.value("agent/admin")["helper"]
     names = [f"record-{number}" for number in range(20)] + [f"stone-{number}" for number in range(9)]
