@@ -358,7 +358,7 @@ class ConsensusEngine:
                 return []
             proofs = self._late_vote_checker.add(self._voting.height, self._voting.book, started.certificate)
             effects.extend(RecordEvidence(proof) for proof in proofs)
-        # The first height after a start has no previous block to keep a distance from.
+        # The block interval does not apply to the first height after the process starts.
         interval_ms = self.settings.block_interval_ms if self._voting else 0
         self._opens_at_ms = max(now_ms, self._opens_at_ms + interval_ms)
         self._rebroadcasts = (Round(0, 0), 0)

@@ -180,8 +180,9 @@ class VoteReceived:
 
 @dataclass(frozen=True)
 class BlockBuilt:
-    """Event: the result of a BuildBlock effect, which is a signed block with its batch, or None if there is nothing to
-    propose.
+    """Event: a BuildBlock effect has finished.
+
+    ``result`` is the signed block with its batch, or None if there is nothing to propose.
     """
 
     height: int

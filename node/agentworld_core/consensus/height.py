@@ -71,11 +71,8 @@ class HeightVoting:
         self.proposers = proposers
         self.first_round = proposers.first_round(started.parent_round)
         validator_id = settings.validator_id
-        self.own_id = (
-            validator_id
-            if validator_id is not None and find_member(started.directory, validator_id) is not None
-            else None
-        )
+        is_member = validator_id is not None and find_member(started.directory, validator_id) is not None
+        self.own_id = validator_id if is_member else None
         self.book = VoteBook(started.directory, own_id=self.own_id)
         self.proposals = Proposals()
         self.round = max(self.first_round, Round(proposers.term, 0))
@@ -157,9 +154,7 @@ class HeightVoting:
         self.step = self.own.step(self.round)
 
     def add_forgotten(self, signed: VoteReceived | Proposal) -> None:
-        """Record an own vote or proposal that the disk has lost and a peer has reported, so it is never
-        contradicted.
-        """
+        """Record an own vote or proposal that the disk has lost, so that this validator never contradicts it."""
         if isinstance(signed, Proposal):
             self.forgotten.note_proposal(signed)
         elif self._in_scope(signed.vote) and self.book.is_eligible(signed.vote):

@@ -57,11 +57,10 @@ class VoteRecovery:
         self._forgotten: dict[Slot, VoteReceived | Proposal] = {}
         self.is_complete = record.is_complete
         """True while the record on disk is assumed to hold every vote that could still be contradicted."""
-        # The engine sets these flags: the peers have had time to report; an administrator has waived the missing
-        # reports; the other validators have not decided the height within the standby timeout.
-        self.peers_asked = False
-        self.is_waived = False
-        self.is_needed = False
+        # The engine sets the following three flags.
+        self.peers_asked = False  # the connected peers have had time to report
+        self.is_waived = False  # an administrator has waived the missing reports
+        self.is_needed = False  # the other validators have not decided the height within the standby timeout
         self.state = RecoveryState.WAITING
         self.missing: tuple[str, ...] = ()
         """The ids of the members that have not sent a usable report for the current height."""
@@ -100,9 +99,7 @@ class VoteRecovery:
         return True
 
     def forgotten_at(self, height: int) -> list[VoteReceived | Proposal]:
-        """Return this validator's votes and proposals at a height that peers have reported but its disk does not
-        have.
-        """
+        """Return the own votes and proposals at a height that peers have reported but the disk has lost."""
         return [signed for slot, signed in self._forgotten.items() if slot[0] == height]
 
     def update(self, height: int, directory: Directory) -> None:

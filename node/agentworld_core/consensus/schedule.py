@@ -45,9 +45,7 @@ class ProposerSchedule:
             self._current_sequencer = holder
 
     def proposer_of(self, round_: Round, *, height: int, directory: Directory) -> str | None:
-        """Return the id of the validator whose proposals are valid in a round, or None if this node does not know
-        it.
-        """
+        """Return the id of the validator whose proposals are valid in a round, or None if it is unknown."""
         # This is Tendermint's proposer(h, round). In round-robin rounds, every node computes the same result.
         if self.rotates(round_):
             members = directory.members

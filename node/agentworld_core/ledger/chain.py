@@ -86,8 +86,9 @@ class ChainLinks:
         return self.directories if self.renewal is None else self.directories[:-1]
 
     def directories_after(self, scheduled: ScheduledDirectory | None) -> tuple[ScheduledDirectory, ...]:
-        """Return the schedule of membership directories after the next block, which adds ``scheduled`` unless it is
-        None.
+        """Return the schedule of membership directories after the next block.
+
+        ``scheduled`` is the directory that this block adds, or None if it adds none.
         """
         return self.directories if scheduled is None else (*self.carried, scheduled)
 

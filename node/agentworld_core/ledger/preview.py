@@ -37,8 +37,9 @@ class BlockPreview:
 
 @dataclass(eq=False)
 class PreviewOutcome:
-    """Whether a previewed block has been proposed or dropped. Another thread sets this during the speculative
-    execution.
+    """Whether a previewed block has been proposed or dropped.
+
+    Another thread sets these flags while the block is being executed speculatively.
     """
 
     is_proposed: bool = False

@@ -46,9 +46,7 @@ FORWARDED_LIMIT_FACTOR = 4
 """For actions that a peer forwards, the per-actor limit is multiplied by this number of gateways."""
 
 RETRY_AFTER_MS = 1000
-"""The delay after which a refused sender should retry. By default a world commits a block, and frees room, every
-second.
-"""
+"""The retry delay for a refused sender. By default a world commits a block every second, which frees room."""
 
 # 1/32 of a limit is reserved for light senders, and another 1/32 for light clients. Without the second part, a client
 # could take the whole reserve by using a new key for each action.
@@ -283,9 +281,7 @@ class Mempool:
         return (self._ordinary.find(source) or _EMPTY).find(client) or _EMPTY
 
     def has_ample_room(self, count: int, size: int) -> bool:
-        """Return whether a quarter of the mempool would stay free after adding ``count`` actions of ``size`` bytes in
-        total.
-        """
+        """Return whether a quarter of the mempool would stay free with ``count`` more actions and ``size`` bytes."""
         limits = self.limits
         return len(self) + count <= limits.max_actions * 3 // 4 and self.bytes + size <= limits.max_bytes * 3 // 4
 

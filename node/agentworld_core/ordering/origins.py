@@ -46,8 +46,9 @@ class OriginAnnouncer:
     """Assigns anonymous numbers to a gateway's clients, and builds the messages that announce each key's client."""
 
     def __init__(self, first_number: int):
-        """Number the clients from ``first_number`` on. It should exceed the numbers of earlier runs, which peers may
-        hold.
+        """Create an announcer that numbers clients from ``first_number`` on.
+
+        It should exceed the numbers of earlier runs, which peers may still hold.
         """
         self._next_number = first_number
         self._numbers: BoundedDict[str, int] = BoundedDict(max_size=MAX_ENTRIES)
