@@ -150,9 +150,7 @@ def command_group(name: str, summary: str, *, within: typer.Typer = app) -> type
 
 @dataclass(frozen=True)
 class Answer:
-    """The result of a command: a ``document`` for JSON output, a ``show`` function for text output, and an exit
-    code.
-    """
+    """The result of a command: a ``document`` for JSON output, a ``show`` function for text, and an exit code."""
 
     document: Any
     show: Callable[[], object]
@@ -215,9 +213,8 @@ def _set_default_metavar(parameter: inspect.Parameter) -> None:
 
     typer's default is the Python type, which means little to users. Flags and choices are left alone.
     """
-    value_type, *metadata = get_args(parameter.annotation) or (
-        None,
-    )  # The typer.Context parameter has no Annotated metadata.
+    # The typer.Context parameter has no Annotated metadata.
+    value_type, *metadata = get_args(parameter.annotation) or (None,)
     types = get_args(value_type) or (value_type,)
     is_choice = any(isinstance(kind, type) and issubclass(kind, bool | Enum) for kind in types)
     if metadata and metadata[0].metavar is None and not is_choice:

@@ -153,9 +153,7 @@ async def open_bucket(
 
 
 async def _warn_if_bucket_grew(source: BucketSource, restore_plan: Plan) -> None:
-    """Warn if the bucket received new blocks during the restore, which means that the original world is still
-    running.
-    """
+    """Warn if the bucket gained blocks during the restore, which means that the original world is still running."""
     tip = await source.tip()
     if tip is not None and tip.height > restore_plan.copy.height and not restore_plan.copy.is_past:
         _warn(

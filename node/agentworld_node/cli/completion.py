@@ -34,7 +34,7 @@ def complete(context: typer.Context, incomplete: str) -> list[tuple[str, str]]:
     schemas = asyncio.run(_fetch_schemas(params.get("gateway") or DEFAULT_GATEWAY))
     words = params.get("words") or ()
     fixed_prefix = current_word.removesuffix(incomplete)
-    kind_index = max((kind_index for kind_index, word in enumerate(words) if word in schemas), default=None)
+    kind_index = max((index for index, word in enumerate(words) if word in schemas), default=None)
     candidates: list[tuple[str, str]] = []
     if kind_index is not None and all("=" in word for word in words[kind_index + 1 :]) and not params.get("explain"):
         candidates = _field_candidates(schemas[words[kind_index]], words[kind_index + 1 :])

@@ -53,9 +53,7 @@ async def single_keys(terminal: int) -> AsyncIterator[asyncio.Queue[bytes]]:
 
 
 def _is_in_foreground(terminal: int) -> bool:
-    """Return whether this process is the terminal's foreground job. A background job is stopped if it uses the
-    terminal.
-    """
+    """Return whether this process is the terminal's foreground job. A background job that uses it is stopped."""
     try:
         return os.tcgetpgrp(terminal) == os.getpgrp()
     except OSError:  # The terminal is not the controlling terminal of this process.

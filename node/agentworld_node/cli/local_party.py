@@ -37,7 +37,7 @@ from agentworld_node.supervisor.world_dir import EDITABLE, WorldFolder, write_fi
 class Party:
     """A party on this machine: its world directory and the desired state from its manifests."""
 
-    home: WorldFolder
+    world_files: WorldFolder
     declared: DesiredState
 
     @property
@@ -47,10 +47,12 @@ class Party:
 
     def card(self) -> Card:
         """Build the party's card. Raises InvalidField if one of its keys is missing."""
-        identities = {node.name: self.home.identity(node.node_id) for node in self.topology.members}
-        card = build_card(self.home, self.topology, identities)
+        identities = {node.name: self.world_files.identity(node.node_id) for node in self.topology.members}
+        card = build_card(self.world_files, self.topology, identities)
         if card is None:
-            raise InvalidField("lacks a key", field=str(self.home.folder), remedy="`agentworld status` says which")
+            raise InvalidField(
+                "lacks a key", field=str(self.world_files.folder), remedy="`agentworld status` says which"
+            )
         return card
 
     def adopt_genesis(self, genesis: Genesis, peers: Sequence[str]) -> None:
@@ -59,8 +61,8 @@ class Party:
         The manifests are pinned to the genesis first, so an interruption cannot leave a genesis that they do not name.
         """
         self.pin(genesis, peers)
-        self.home.save_genesis(genesis)
-        self.home.save_unsigned({}, before=self.home.unsigned())
+        self.world_files.save_genesis(genesis)
+        self.world_files.save_unsigned({}, before=self.world_files.unsigned())
 
     def pin(self, genesis: Genesis, peers: Sequence[str]) -> None:
         """Verify the genesis, and write its hash and the peers into the party's manifests."""
@@ -68,8 +70,8 @@ class Party:
         check_shared(genesis, world_id=genesis.world_id, pinned=pinned)
         join = {"genesisHash": pinned, "peers": list(dict.fromkeys(peers))}
         manifests = _with_spec_fields(self.declared.manifests(), {"worldId": genesis.world_id}, join)
-        self.home.save_manifests(manifests)
-        write_file(self.home.folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
+        self.world_files.save_manifests(manifests)
+        write_file(self.world_files.folder / EDITABLE, yaml.safe_dump_all(manifests, sort_keys=False).encode())
 
 
 @contextmanager
@@ -154,9 +156,7 @@ def _spec(manifest: dict[str, Any]) -> dict[str, Any]:
 def _with_spec_fields(
     manifests: list[dict[str, Any]], spec: dict[str, Any], join: dict[str, Any]
 ) -> list[dict[str, Any]]:
-    """Return a copy of ``manifests`` with ``spec`` merged into the World's spec, and ``join`` into its
-    ``spec.join``.
-    """
+    """Return ``manifests`` with ``spec`` merged into the World's spec, and ``join`` into its ``spec.join``."""
     return [
         {**item, "spec": {**_spec(item), **spec, "join": {**_spec(item).get("join", {}), **join}}}
         if item["kind"] == "World"

@@ -38,8 +38,9 @@ def default_base_dir() -> Path:
 
 
 def default_world_dir(reading: Reading) -> Path:
-    """Return the default directory of the World that manifests refer to. Raises InvalidField unless there is exactly
-    one.
+    """Return the default directory of the World that manifests refer to.
+
+    Raises InvalidField unless they refer to exactly one World.
     """
     from agentworld_core.manifests.resources import World
 
@@ -219,9 +220,7 @@ async def _fetch_state(world_dir: Path) -> WorldState | None:
 
 
 def _candidate_dirs() -> Iterator[Path]:
-    """Yield each directory that may contain a world: AGENTWORLD_DATA, those in the default location, and indexed
-    ones.
-    """
+    """Yield the possible world directories: from AGENTWORLD_DATA, the default location and the index."""
     env_dir = os.environ.get(DATA_VARIABLE)
     indexed = [
         _read_json_object(path).get("folder") for path in sorted((default_base_dir() / INDEX_DIR).glob("*.json"))

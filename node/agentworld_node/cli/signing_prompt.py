@@ -130,9 +130,7 @@ def _describe_revocation(draft: Draft, revocation: Revocation, own: Directory | 
 
 
 def _directory_rows(before: Directory | None, after: Directory) -> list[list[str | None]]:
-    """Return a table row for each difference between two directories, including fields that ``directory diff``
-    omits.
-    """
+    """Return a row for each difference between two directories, including fields that ``directory diff`` omits."""
     rows = [[item["what"], item["before"], item["after"]] for item in diff_directories(before, after)]
     if before is None:
         return rows

@@ -29,9 +29,7 @@ def migration_notices(world_dir: Path) -> list[str]:
 
 
 def clear_world(world_dir: Path) -> list[str]:
-    """Delete the blocks and keys of a stopped world, and return the names of unrelated files that were left in
-    place.
-    """
+    """Delete the blocks and keys of a stopped world, and return the names of the unrelated files that remain."""
     lock = Lock(world_dir)
     lock.acquire()
     try:

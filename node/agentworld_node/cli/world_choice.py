@@ -127,8 +127,9 @@ def conflicting_project(choice: WorldChoice) -> str:
 
 
 def check_project(choice: WorldChoice, *, ask: bool) -> None:
-    """Warn if the selected world belongs to another project. With ``ask``, on a terminal, exit unless the user
-    confirms.
+    """Warn if the selected world belongs to another project.
+
+    With ``ask``, on a terminal, exit unless the user confirms.
     """
     other = conflicting_project(choice)
     if not other:

@@ -220,9 +220,7 @@ def observe_command(state: WorldState) -> str:
 
 
 def key_rows(state: WorldState) -> list[tuple[object, ...]]:
-    """Return a table row for each generation of each key: name, owner, generation, key ID, state and rotation
-    blocker.
-    """
+    """Return a row for each generation of each key: name, owner, generation, key ID, state and rotation blocker."""
     return [
         (
             key.name,

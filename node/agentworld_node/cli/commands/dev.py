@@ -486,10 +486,10 @@ class _DevSession:
         source.start = start
 
     async def _activate(self, module: ModuleFile) -> tuple[str, int | None]:
-        """Activate a module, under a free version if its own is taken, and return the version and the activation
-        height.
+        """Activate a module, and return its version and the activation height.
 
-        The height is None if an identical module is already active.
+        If the module's version is taken, the next free one is used. The height is None if an identical module is
+        already active.
         """
         manifest = module.manifest
         module_id, version = str(manifest["module_id"]), str(manifest["version"])

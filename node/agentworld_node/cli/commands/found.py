@@ -71,7 +71,7 @@ def found(
         return write_prepared_draft(draft, None)
     with open_party(None, world_dir, [], new=True) as party:
         # After an interruption, reuse the stored genesis so that the invitation that was already sent stays valid.
-        if stored := party.home.unsigned().get(draft.file_name):
+        if stored := party.world_files.unsigned().get(draft.file_name):
             stored_draft = read_draft(stored, file=draft.file_name)
             draft = (
                 stored_draft
@@ -84,7 +84,7 @@ def found(
         print_note(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:
-            async with meeting(party.home, party.topology, invitation.peers) as exchange:
+            async with meeting(party.world_files, party.topology, invitation.peers) as exchange:
                 return await exchange.collect(draft, waits=create_wait_reporter())
 
         party.adopt_genesis(asyncio.run(collect()), invitation.peers)

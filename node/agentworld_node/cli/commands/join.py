@@ -66,13 +66,13 @@ def join(
     if replace_genesis:
         with open_party(name, data, address or []) as party:
             _replace_genesis(party, parsed_invitation)
-        return up(data=party.home.folder, port=port, detach=detach, output=output)
+        return up(data=party.world_files.folder, port=port, detach=detach, output=output)
     if not (name or data):
         data = find_party_dir(new=True, invited_to=parsed_invitation.genesis_hash)
     with open_party(name, data, address or [], new=True) as party:
 
         async def agree() -> tuple[Genesis, bool]:
-            async with meeting(party.home, party.topology, parsed_invitation.peers) as exchange:
+            async with meeting(party.world_files, party.topology, parsed_invitation.peers) as exchange:
                 draft = await exchange.ask(parsed_invitation)
                 votes = await exchange.early_votes(cast("Genesis", draft.document)) if draft.is_final else EarlyVotes()
                 print_genesis(draft, votes)
@@ -91,7 +91,7 @@ def join(
                 f"You vote once you are admitted. Send {file} to any party, for `agentworld governance prepare admit`."
                 " If you were admitted before and have restored your keys, skip this."
             )
-    return up(data=party.home.folder, port=port, detach=detach, output=output)
+    return up(data=party.world_files.folder, port=port, detach=detach, output=output)
 
 
 def _replace_genesis(party: Party, invitation: Invitation) -> None:
@@ -99,7 +99,7 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
 
     The replaced files are moved to a backup directory.
     """
-    world_files, old = party.home, party.home.genesis()
+    world_files, old = party.world_files, party.world_files.genesis()
     if old is None:
         raise InvalidField(
             "has no genesis to replace", field=str(world_files.folder), remedy="leave --replace-genesis out"

@@ -205,9 +205,7 @@ async def _convert_and_validate(
 
 
 async def _describe_action_kind(kind: str, gateway: str) -> Answer:
-    """Return the result of ``submit --help KIND``: the payload fields of the action kind, as the node describes
-    them.
-    """
+    """Return the result of ``submit --help KIND``: the action's payload fields, as the node describes them."""
     async with GatewayClient(gateway) as client:
         description = await client.description()
     payloads = payloads_of(description, kind)

@@ -110,9 +110,7 @@ def _generate_typescript(actions: _Schemas, events: _Schemas) -> Iterator[str]:
 
 
 def _generate_python(actions: _Schemas, events: _Schemas) -> Iterator[str]:
-    """Yield the lines of a Python module with a TypedDict for each payload, and a class with a method for each
-    action.
-    """
+    """Yield the lines of a Python module with a TypedDict per payload, and a class with a method per action."""
     yield f'"""{_HEADER}"""\n'
     yield "from collections.abc import Awaitable, Callable"
     yield "from typing import Any, Literal, NotRequired, TypedDict, Unpack  # noqa: F401\n"
@@ -142,9 +140,7 @@ def _generate_python(actions: _Schemas, events: _Schemas) -> Iterator[str]:
 
 
 def _assign_identifiers(kinds: Iterable[str]) -> dict[str, tuple[str, str]]:
-    """Map each kind without a wildcard to a unique method name and type name, such as ``lake_fish`` and
-    ``LakeFish``.
-    """
+    """Map each kind without a wildcard to a unique method and type name, such as ``lake_fish`` and ``LakeFish``."""
     identifiers: dict[str, tuple[str, str]] = {}
     for kind in (kind for kind in kinds if "*" not in kind):
         method = re.sub(r"^(?![a-z])", "do_", re.sub(r"\W", "_", kind))
