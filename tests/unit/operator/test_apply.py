@@ -75,7 +75,7 @@ async def test_a_stranger_is_neither_changed_nor_deleted() -> None:
     made = await ensure(kube, service(port=1))
     assert (made.foreign, kube.writes) == (["Service s"], [])
     assert await made.create(service(port=1)) is None
-    await made.remove_others("Service", [])
+    await made.prune("Service", [])
     assert kube.names("Service") == ["s"]
 
 
