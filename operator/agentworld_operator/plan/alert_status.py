@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from agentworld_client.status import AlertsState
+from agentworld_client.status import AlertsState, NodeStatus
 from agentworld_client.util.clock import timestamp
 from agentworld_core.alerts.redelivery import RedeliveryRecord, later, next_run_ms
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.statuses import MAX_ALERT_CODE
-from agentworld_core.planning.topology import NodePlan
+from agentworld_core.planning.topology import Topology
 from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.resources.status import milliseconds_of, without_empty
 
@@ -30,24 +30,40 @@ def latest_replay(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRec
     return later(told, shown, now_ms=now_ms + CLOCK_TOLERANCE_MS)
 
 
-def redelivery_rows(facts: WorldFacts, before: Sequence[Row]) -> list[dict[str, Any]]:
-    """Returns a row for each validator that ever had an alert; that of one that does not answer stays as it was."""
-    known, rows = {str(row.get("targetNode")): row for row in before}, []
-    for node in facts.validators:
-        row, status = known.get(node.name, {}), facts.statuses.get(node.name)
-        if status is not None and (status.alerts.accepted or row):
-            rows.append(_row(facts, node, row, status.alerts))
-        elif row:
-            rows.append(dict(row))
+def redelivery_rows(
+    topology: Topology,
+    statuses: Mapping[str, NodeStatus],
+    stored_rows: Sequence[Row],
+    *,
+    lease_holders: Mapping[str, str],
+    now_ms: int,
+) -> list[dict[str, Any]]:
+    """Build ``status.replay``, which has a row of alert counters for each validator that has ever had an alert.
+
+    A validator that does not answer keeps its stored row. ``lease_holders`` has the holder of each node's replay Lease.
+    """
+    stored_by_name = {str(row.get("targetNode")): row for row in stored_rows}
+    rows = []
+    for name in (node.name for node in topology.nodes if node.kind == "validator"):
+        stored, status = stored_by_name.get(name, {}), statuses.get(name)
+        if status is not None and (status.alerts.accepted or stored):
+            record = latest_replay(stored, status.alerts, now_ms=now_ms)
+            rows.append(_row(topology, name, status.alerts, record, holder=lease_holders.get(name, "")))
+        elif stored:
+            rows.append(dict(stored))
     return rows
 
 
-def _row(facts: WorldFacts, node: NodePlan, before: Row, state: AlertsState) -> dict[str, Any]:
-    spec, record = facts.topology.world.spec.replay, latest_replay(before, state, now_ms=facts.now_ms)
-    next_ms = next_run_ms(record, spec, dead=state.dead)
+def dead_letter_counts(rows: Sequence[Row]) -> dict[str, tuple[int, int]]:
+    """Return the numbers of dead letters and of pending alerts for each validator in ``status.replay``."""
+    return {str(row["targetNode"]): (row.get("deadLetters") or 0, row.get("pending") or 0) for row in rows}
+
+
+def _row(topology: Topology, name: str, state: AlertsState, record: RedeliveryRecord, *, holder: str) -> dict[str, Any]:
+    next_ms = next_run_ms(record, topology.world.spec.replay, dead=state.dead)
     return without_empty(
         {
-            "targetNode": node.name,
+            "targetNode": name,
             "lastReplayTime": timestamp(record.last_ms) if record.last_ms else "",
             # Without a run before, the first is due at once.
             "nextReplayTime": timestamp(next_ms) if next_ms is not None and record.last_ms else "",
@@ -58,7 +74,7 @@ def _row(facts: WorldFacts, node: NodePlan, before: Row, state: AlertsState) -> 
             "dropped": state.dropped,
             "suppressed": state.suppressed,
             "replayedTotal": state.replay.replayed,
-            "holder": facts.redelivery_holders.get(node.name, ""),
+            "holder": holder,
             "decision": state.replay.decision,
         }
     )

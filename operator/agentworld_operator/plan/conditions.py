@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -18,18 +17,9 @@ from agentworld_operator.resources import objects
 
 
 def world_conditions(
-    facts: WorldFacts,
-    stored: StoredConditions,
-    *,
-    replay: Sequence[Mapping[str, Any]],
-    waits: Sequence[Mapping[str, Any]],
+    facts: WorldFacts, stored: StoredConditions, *, waits: Sequence[Mapping[str, Any]]
 ) -> tuple[list[Condition], list[dict[str, str]]]:
-    """Return all conditions of a World and its new ``status.waits``.
-
-    ``replay`` are the status rows about the alerts of each validator, and ``waits`` are the stored waits.
-    """
-    late = {str(row["targetNode"]): (row.get("deadLetters") or 0, row.get("pending") or 0) for row in replay}
-    facts = dataclasses.replace(facts, dead_letters=late)
+    """Return all conditions of a World and its new ``status.waits``, given the stored conditions and waits."""
     rolling = [*_rollout_findings(facts)]
     moving = [item for item in rolling if item.status == TRUE]
     found = [*evaluate_health(facts, stored, found=[*_cluster_findings(facts), *moving]), *rolling]
@@ -45,11 +35,11 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
     messages = [
         f"Service {name} has no address from a load balancer (`kubectl -n {world.metadata.namespace} describe service"
         f" {name}` shows why; use another Service type if the cluster has no load balancers)"
-        for name in facts.pending_load_balancers
+        for name in facts.cluster.pending_load_balancers
     ]
     # Without a quorum no follower gets ready, and a rollout has its own deadline.
     has_other_cause = any(item.type == reasons.READY or item.reason == reasons.ROLLING for item in found)
-    for kind, pods in (("gateway", facts.gateways), ("observer", facts.observers)):
+    for kind, pods in (("gateway", facts.cluster.gateways), ("observer", facts.cluster.observers)):
         ready, wanted = len([pod for pod in pods.values() if pod.ready]), follower_spec(world, kind).replicas
         if ready < wanted and not has_other_cause:
             messages.append(
@@ -60,15 +50,15 @@ def _waits_for_cluster(facts: WorldFacts, found: Sequence[Condition]) -> list[Co
 
 def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
     """Yields what stands in the way in the cluster; nothing here may be advice to delete what lies there."""
-    if facts.wrong_modules and not facts.genesis_hash:
-        says = "; ".join(str(problem) for problem in facts.wrong_modules)
+    if facts.module_errors and not facts.genesis_hash:
+        says = "; ".join(str(problem) for problem in facts.module_errors)
         yield false(reasons.INITIALIZED, reasons.INVALID_GENESIS, f"{says}. It is looked at again every few seconds")
     if facts.blocker and facts.blocker[0] == reasons.STARTING:
         yield false(reasons.INITIALIZED, *facts.blocker)
     if facts.next_step:
         yield false(reasons.INITIALIZED, reasons.WAITING_FOR_GENESIS, facts.next_step)
-    if facts.transfer:
-        yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer)
+    if facts.transfer_wait:
+        yield true(reasons.PROGRESSING, reasons.WRITER_TRANSFER, facts.transfer_wait)
     for reason, message in _cluster_faults(facts):
         yield true(reasons.DEGRADED, reason, message)
 
@@ -76,16 +66,16 @@ def _cluster_findings(facts: WorldFacts) -> Iterator[Condition]:
 def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
     if facts.blocker and facts.blocker[0] != reasons.STARTING:
         yield facts.blocker
-    if facts.ignored:
-        yield reasons.FORMER_WORLD, facts.ignored
-    if facts.foreign:
-        says = f"the World needs names that other objects have: {listing(facts.foreign)}"
+    if facts.ignored_restore:
+        yield reasons.FORMER_WORLD, facts.ignored_restore
+    if facts.cluster.foreign:
+        says = f"the World needs names that other objects have: {listing(facts.cluster.foreign)}"
         yield reasons.FOREIGN_OBJECT, f"{says}. They are left as they are; rename them, or give the World another name"
-    for pods in (facts.pods, facts.gateways, facts.observers):
+    for pods in (facts.cluster.validators, facts.cluster.gateways, facts.cluster.observers):
         # One example of each kind: pods of one template have one trouble.
         yield from {pod.reason: pod.message for pod in reversed([*pods.values()]) if pod.reason}.items()
-    if facts.refused:
-        says = f"refused by the API server: {'; '.join(facts.refused)}"
+    if facts.cluster.refused:
+        says = f"refused by the API server: {'; '.join(facts.cluster.refused)}"
         yield reasons.OBJECTS_REFUSED, f"{says}. Change that in the World, or what forbids it; it is tried again"
     for reason in (reasons.VOLUME_STUCK, reasons.VOLUME_NEARLY_FULL):
         if messages := [message for found, message in facts.volume_problems.values() if found == reason]:
@@ -101,7 +91,7 @@ def _cluster_faults(facts: WorldFacts) -> Iterator[tuple[str, str]]:
 
 def _rollout_findings(facts: WorldFacts) -> Iterator[Condition]:
     """Yields what a roll does or waits for. One that is held comes after all else that is under way."""
-    step, names = facts.roll, listing(facts.outdated)
+    step, names = facts.rollout_step, listing(facts.outdated)
     if step is None:
         return
     if step.held:

@@ -21,7 +21,7 @@ from agentworld_core.membership.parties import parties
 from agentworld_core.messages import Equivocation
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import unsigned_id
-from agentworld_operator.plan.alert_status import alert_totals, redelivery_rows
+from agentworld_operator.plan.alert_status import alert_totals
 from agentworld_operator.plan.conditions import world_conditions
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.resources import objects
@@ -43,8 +43,8 @@ def world_status(facts: WorldFacts, stored: Mapping[str, Any]) -> dict[str, Any]
     """
     world = facts.topology.world
     before = stored.get("status") or {}
-    rows = redelivery_rows(facts, before.get("replay") or [])
-    conditions, waits = world_conditions(facts, conditions_of(stored), replay=rows, waits=before.get("waits") or [])
+    rows = [*facts.replay_rows]
+    conditions, waits = world_conditions(facts, conditions_of(stored), waits=before.get("waits") or [])
     result = fit_to_schema(
         WorldStatus,
         {
@@ -167,7 +167,7 @@ def _head_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[str, A
 def _sequencer_status(facts: WorldFacts) -> dict[str, Any]:
     if facts.topology.party:
         return {}
-    holder, term = facts.writer
+    holder, term = facts.cluster.sequencer
     trouble = facts.find_lease_problem()
     return {
         # A holder that is no validator, which only an edit can have made, writes no blocks.
@@ -271,8 +271,8 @@ def _comparison_status(facts: WorldFacts, before: Mapping[str, Any]) -> Mapping[
 def _observer_status(facts: WorldFacts) -> dict[str, Any]:
     if not facts.topology.followers("observer"):
         return {}
-    ready = len([pod for pod in facts.observers.values() if pod.ready])
-    return without_empty({"ready": ready, "address": facts.observer_address})
+    ready = len([pod for pod in facts.cluster.observers.values() if pod.ready])
+    return without_empty({"ready": ready, "address": facts.cluster.observer_address})
 
 
 def _storage_status(facts: WorldFacts, before: Mapping[str, Any]) -> dict[str, Any]:

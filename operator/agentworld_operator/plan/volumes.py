@@ -7,7 +7,8 @@ import dataclasses
 from agentworld_client.status import NodeStatus
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.pod_template import VolumeSpec
-from agentworld_operator.plan.facts import WorldFacts
+from agentworld_core.planning.topology import Topology
+from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_state import PodState
 from agentworld_operator.resources.objects import Object, bytes_of, is_name, requested_storage
 
@@ -62,38 +63,38 @@ def _resize_message(claim: Object) -> str:
     return next((str(item["message"]) for item in conditions if item.get("message")), "")
 
 
-def with_ways_out(facts: WorldFacts) -> WorldFacts:
-    """Returns the facts with what helps each validator without its volume, as far as the others have its blocks."""
-    stranded = [pod for pod in facts.pods.values() if pod.stranded_claim]
-    told = {pod.name: dataclasses.replace(pod, message=f"{pod.message}. {_way_out(facts, pod)}") for pod in stranded}
-    return dataclasses.replace(facts, pods={**facts.pods, **told})
+def with_recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) -> PodState:
+    """Return the state of a validator's pod. If it cannot reach its volume, add the user's options to its message."""
+    if not pod.stranded_claim:
+        return pod
+    return dataclasses.replace(pod, message=f"{pod.message}. {_recovery_advice(pod, topology, nodes)}")
 
 
-def _way_out(facts: WorldFacts, pod: PodState) -> str:
+def _recovery_advice(pod: PodState, topology: Topology, nodes: NodeObservation) -> str:
     """Returns what else is possible than to bring the volume back.
 
     A command that deletes it is given only where another validator answers and has all that the world ever had.
     """
-    others = {node.name: facts.statuses[node.name] for node in facts.validators if node.name in facts.statuses}
-    others.pop(pod.name, None)
-    if facts.have_all([*others.values()]):
+    other_names = [node.name for node in topology.nodes if node.kind == "validator" and node.name != pod.name]
+    others = {name: nodes.statuses[name] for name in other_names if name in nodes.statuses}
+    if nodes.can_continue_with([*others.values()]):
         return "After five minutes it begins with an empty volume by itself, as the others have all blocks"
-    staying = [node.name for node in facts.topology.staying]
+    staying = [node.name for node in topology.staying]
     keeper = next(
         (
             name
             for name, status in others.items()
-            if name in staying and status.is_holder and status.head.height >= facts.reached
+            if name in staying and status.is_holder and status.head.height >= nodes.reached
         ),
         "",
     )
     if keeper and is_name(pod.stranded_claim):
-        namespace = facts.topology.world.metadata.namespace
+        namespace = topology.world.metadata.namespace
         return (
             "Whether that volume is lost for good, only you can know. If it is, begin with an empty one: kubectl -n"
             f" {namespace} delete pvc {pod.stranded_claim} # {keeper} has all blocks, and has to keep its own volume"
         )
-    bucket = ", also from the bucket" if facts.topology.world.spec.storage.object_store else ""
+    bucket = ", also from the bucket" if topology.world.spec.storage.object_store else ""
     return (
         "Do not delete its claim: no other validator that answers has all blocks. If the volume is lost for good,"
         f' docs/kubernetes.md, "All volumes are lost", says what can be had again{bucket}'

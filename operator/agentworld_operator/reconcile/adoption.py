@@ -68,6 +68,11 @@ class AdoptionResult:
     ignored: str = ""
     blocker: tuple[str, str] | None = None
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing was adopted or ignored, and nothing blocks the World."""
+        return not self.adopted and not self.ignored and self.blocker is None
+
 
 async def adopt_orphaned_objects(scope: WorldScope) -> AdoptionResult:
     """Takes up what the World asks for; one that has not begun waits for a decision while anything is left.

@@ -63,14 +63,14 @@ class Applier:
         self,
         kube: KubernetesApi,
         world: Metadata,
-        children: dict[str, dict[str, Object]],
+        children: Mapping[str, Mapping[str, Object]],
         applied_versions: AppliedVersions,
     ):
         self._kube = kube
         self._world = world
         self._applied_versions = applied_versions
         self._retain = False
-        self.children = children
+        self.children = {kind: dict(objects) for kind, objects in children.items()}
         self.foreign: list[str] = []
         self.refused: list[str] = []
 

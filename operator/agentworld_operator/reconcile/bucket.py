@@ -23,7 +23,9 @@ from agentworld_core.planning.topology import Topology
 from agentworld_core.signing import Ed25519Signer
 from agentworld_core.text_input import decode_text
 from agentworld_operator.kube import KubernetesApi
+from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
 from agentworld_operator.reconcile.backend import keys_in
+from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.resources.objects import data_of
 
 log = logging.getLogger(__name__)
@@ -186,11 +188,16 @@ async def _read_user_keys(kube: KubernetesApi, topology: Topology) -> dict[str, 
     return {key_id: signer for secret in live for key_id, signer in keys_in(secret).items()}
 
 
-async def read_bucket_height(kube: KubernetesApi, world: World, genesis_hash: str) -> int | None:
-    """Returns the last block that the World's own bucket lists; None without one, or while it does not answer us.
+async def read_hibernated_height(scope: WorldScope, nodes: NodeObservation, cluster: ClusterObservation) -> int | None:
+    """Return the height of the last block in the bucket of a hibernated World whose validators have all stopped.
 
-    Nodes that are stopped put their last blocks when nobody can ask them.
+    Nodes upload their last blocks while they shut down, so none of them can report this height. Return None if the
+    World is in any other state, has no genesis or no bucket, or if the operator cannot read the bucket.
     """
+    kube, world = scope.context.kube, scope.world
+    has_validator_pods = any(pod.exists for pod in cluster.validators.values())
+    if nodes.genesis is None or not world.spec.hibernated or has_validator_pods:
+        return None
     own = world.spec.storage.object_store
     if own is None or own.secret_ref is None:
         return None
@@ -199,7 +206,7 @@ async def read_bucket_height(kube: KubernetesApi, world: World, genesis_hash: st
             secret = await kube.get("Secret", world.metadata.namespace, own.secret_ref.name)
             entries = {} if secret is None else data_of(secret)
             with open_store(own, lambda entry: entries[entry.key], world.spec.world_id) as store:
-                tip = await BucketSource(store, genesis_hash).tip()
+                tip = await BucketSource(store, nodes.genesis_hash).tip()
     except (AgentWorldError, KeyError, TimeoutError) as error:
         # Nodes may reach buckets that we do not.
         log.info("how far the bucket of %s is cannot be said: %s", world.name, str(error) or type(error).__name__)

@@ -60,9 +60,9 @@ async def run_canary(scope: WorldScope, node: NodePlan, pod: Object, *, needed: 
     return f"{_NO_ROOM}: {refusal}" if needed else ""
 
 
-async def delete_canaries(scope: WorldScope, *, but: Collection[str]) -> None:
+async def delete_canaries(scope: WorldScope, *, keep: Collection[str]) -> None:
     """Takes away all canaries but those of some validators."""
-    wanted = [canary.canary_name(name) for name in but]
+    wanted = [canary.canary_name(name) for name in keep]
     for name, pod in scope.applier.owned("Pod").items():
         if label(pod, COMPONENT_LABEL) == canary.COMPONENT and name not in wanted:
             await scope.applier.delete(pod)

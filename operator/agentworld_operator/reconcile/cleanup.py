@@ -13,8 +13,8 @@ from agentworld_core.messages import Directory
 from agentworld_core.planning.membership import FORCE_REMOVE, FORCE_REVOKE
 from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, Topology, is_surplus
 from agentworld_operator.errors import KubernetesError
-from agentworld_operator.plan.facts import WorldFacts
 from agentworld_operator.plan.keys import KEY_LABEL
+from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import post_world_event
@@ -84,24 +84,24 @@ async def delete_departed_validators(scope: WorldScope, directory: Directory) ->
     return gone
 
 
-async def clear_force_annotations(scope: WorldScope, facts: WorldFacts, departed: Sequence[str]) -> None:
+async def clear_force_annotations(scope: WorldScope, nodes: NodeObservation, departed: Sequence[str]) -> None:
     """Takes away the annotations by which people had something forced that is done: they must not force the next."""
-    applier, raw_world, directory = scope.applier, scope.snapshot.raw_world, facts.membership.in_force
-    highest = max((status.head.height for status in facts.statuses.values()), default=0)
-    if annotation(raw_world, CONTINUE_AT) and max(facts.reached, scope.status_height) <= highest:
+    applier, raw_world, directory = scope.applier, scope.snapshot.raw_world, nodes.membership.in_force
+    highest = max((status.head.height for status in nodes.statuses.values()), default=0)
+    if annotation(raw_world, CONTINUE_AT) and max(nodes.reached, scope.status_height) <= highest:
         await applier.remove_annotation(raw_world, CONTINUE_AT)
     leaving = [name for name, node in scope.validators.items() if node.leaving]
     staying = [node.node_id for node in scope.topology.members]
-    staying += facts.membership.elsewhere
+    staying += nodes.membership.elsewhere
     have_left = directory is not None and all(member.member_id in staying for member in directory.members)
     if have_left and (leaving or departed):
         raw_validators = scope.snapshot.raw_validators
         for raw in (raw_world, *(raw_validators[name] for name in leaving if name in raw_validators)):
             if annotation(raw, FORCE_REMOVE):
                 await applier.remove_annotation(raw, FORCE_REMOVE)
-    confirmed = {key_id for status in facts.statuses.values() for key_id in status.revoked}
+    confirmed = {key_id for status in nodes.statuses.values() for key_id in status.revoked}
     for key in scope.topology.keys:
-        asked = {entry.key_id for entry in key.spec.revoked}.difference(facts.membership.revocations.unknown)
+        asked = {entry.key_id for entry in key.spec.revoked}.difference(nodes.membership.revocations.unknown)
         if FORCE_REVOKE in key.metadata.annotations and asked and asked <= confirmed:
             await applier.remove_annotation(scope.snapshot.raw_keys[key.name], FORCE_REVOKE)
 

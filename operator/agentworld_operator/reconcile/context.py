@@ -171,4 +171,4 @@ class ApiSnapshot:
     validators: tuple[Validator, ...]
     keys: tuple[MembershipKey, ...]
     invalid: Mapping[str, InvalidManifest]
-    children: dict[str, dict[str, Object]]
+    children: Mapping[str, Mapping[str, Object]]

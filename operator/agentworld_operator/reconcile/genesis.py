@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 import logging
 from collections.abc import Mapping
 
@@ -69,14 +70,19 @@ class GenesisResult:
     """Genesis of a world, or what keeps it from being there."""
 
     genesis: Genesis | None = None
-    modules: tuple[InvalidField, ...] = ()
+    module_errors: tuple[InvalidField, ...] = ()
     """Modules that are missing or wrong."""
-    lost: Mapping[str, InvalidField] = dataclasses.field(default_factory=dict)
+    config_map_errors: Mapping[str, InvalidField] = dataclasses.field(default_factory=dict)
     """A ConfigMap that is gone or damaged, by resource."""
     unsigned: tuple[Draft, ...] = ()
     """The genesis while it lacks signatures."""
     next_step: str = ""
     """What a party waits for."""
+
+    @functools.cached_property
+    def genesis_hash(self) -> str:
+        """The hash that identifies the world, or an empty string if there is no genesis."""
+        return "" if self.genesis is None else content_id(encode(self.genesis))
 
 
 async def ensure_genesis(scope: WorldScope, *, acting: bool) -> GenesisResult:
@@ -129,12 +135,12 @@ async def _create(scope: WorldScope) -> GenesisResult:
     world, backend = scope.world, scope.backend
     found = await find_modules(scope.context.kube, world.metadata.namespace, world.spec.genesis)
     if found.problems:
-        return GenesisResult(modules=found.problems)
+        return GenesisResult(module_errors=found.problems)
     topology = _with_supported_version(scope.topology, scope.context.settings.image.reference)
     try:
         made = create_genesis(backend, topology, backend.peer_ids, now_ms=scope.now_ms, modules=found.modules)
     except InvalidField as error:  # of a state that is not for this world
-        return GenesisResult(modules=(error,))
+        return GenesisResult(module_errors=(error,))
     if made is None:
         return GenesisResult()
     draft = draft_of_genesis(backend, scope.topology, made)
@@ -163,21 +169,21 @@ async def _recover(scope: WorldScope) -> GenesisResult:
         "is gone and no node can give the genesis back",
         remedy="restore it from a backup; a new one would be another world",
     )
-    return GenesisResult(lost={f"ConfigMap {name}": problem})
+    return GenesisResult(config_map_errors={f"ConfigMap {name}": problem})
 
 
 def _load_and_verify(scope: WorldScope, live: Object) -> GenesisResult:
     """Returns the genesis of the ConfigMap, into which others may have written that of another world."""
     result = _parse(live)
     known_hash = scope.stored_status.get("genesisHash")
-    if result.genesis is not None and known_hash and known_hash != content_id(encode(result.genesis)):
+    if result.genesis is not None and known_hash and known_hash != result.genesis_hash:
         return _damaged_result(live, _hash_mismatch_error(known_hash))
     try:
         if result.genesis is not None:
             check_pinned_genesis(scope, result.genesis)
     except AgentWorldError as error:
         problem = InvalidField(f"holds a genesis that this World may not run: {error}", remedy="correct spec.join")
-        return GenesisResult(lost={f"ConfigMap {name_of(live)}": problem})
+        return GenesisResult(config_map_errors={f"ConfigMap {name_of(live)}": problem})
     return result
 
 
@@ -225,4 +231,4 @@ def _damaged_result(live: Object, error: AgentWorldError) -> GenesisResult:
         f"does not hold the genesis that was stored in it: {error}",
         remedy="restore it from a backup, or keep a copy and delete it while a node runs, which gives it back",
     )
-    return GenesisResult(lost={f"ConfigMap {name_of(live)}": problem})
+    return GenesisResult(config_map_errors={f"ConfigMap {name_of(live)}": problem})

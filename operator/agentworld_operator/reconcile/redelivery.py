@@ -19,6 +19,7 @@ from agentworld_client.util.clock import lease_time
 from agentworld_control import conditions as reasons
 from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
 from agentworld_core.alerts.redelivery import RedeliveryRecord, next_run_ms
+from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.ordering.lease import LeaseWrite, lease_spec, parse_lease_record
 from agentworld_core.planning.topology import NodePlan
@@ -38,7 +39,17 @@ CLOCK_SLACK_MS = 1_000
 """How much later than due a node is told: its clock may be a little behind."""
 
 
-async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
+@dataclass(frozen=True, kw_only=True)
+class RedeliveryResult:
+    """The state of the nodes after they were told to replay their dead letters."""
+
+    statuses: Mapping[str, NodeStatus]
+    """The statuses of all nodes by name, with new alert counters for the nodes that have replayed."""
+    due_ms: tuple[int, ...]
+    """The times of the next replays, in Unix milliseconds."""
+
+
+async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> RedeliveryResult:
     """Tells each validator that has something to replay now to do so; returns all statuses afterwards."""
     asked = REPLAY_NOW in (scope.snapshot.raw_world["metadata"].get("annotations") or {})
     dead = [node for name, node in scope.validators.items() if name in statuses and statuses[name].alerts.dead]
@@ -52,8 +63,7 @@ async def redeliver(scope: WorldScope, statuses: Mapping[str, NodeStatus]) -> di
         await post_world_event(scope, reasons.DEAD_LETTERS_REPLAYED, message)
         await scope.applier.remove_annotation(scope.snapshot.raw_world, REPLAY_NOW)
     due = [_next_replay_ms(scope, node, after[node.name].alerts) for node in dead]
-    scope.due_ms += [due_ms for due_ms in due if due_ms is not None]
-    return after
+    return RedeliveryResult(statuses=after, due_ms=tuple(due_ms for due_ms in due if due_ms is not None))
 
 
 async def _replay_if_due(scope: WorldScope, node: NodePlan, status: NodeStatus) -> NodeStatus | None:

@@ -13,6 +13,7 @@ from typing import Any
 
 from agentworld_control import conditions as reasons
 from agentworld_control.conditions import TRUE
+from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_operator.errors import KubernetesError
@@ -46,60 +47,98 @@ _PROGRESS_FIELDS = {"head", "lag", "lastSeenTime", "reconcile", "storage.bucketH
 """What changes in statuses while a world does nothing but commit blocks."""
 
 
-async def write_statuses(scope: WorldScope, facts: WorldFacts) -> Mapping[str, Any]:
-    """Writes the statuses of a World and of its Validators and MembershipKeys; returns that of the World.
+@dataclass(frozen=True, kw_only=True)
+class StatusResult:
+    """The result of writing the statuses of a World and its resources."""
 
-    Some wait because they only count more blocks.
+    world_status: Mapping[str, Any]
+    """The new status of the World, even if its write was throttled."""
+    due_ms: tuple[int, ...]
+    """The deadlines in the statuses and the time of the next throttled write, in Unix milliseconds."""
+
+
+@dataclass(frozen=True)
+class _StatusUpdate:
+    """A stored resource, its new status, and the events to post on it if that status is written."""
+
+    stored: Object
+    status: Mapping[str, Any]
+    events: Sequence[EventRecord] = ()
+
+
+async def write_statuses(scope: WorldScope, facts: WorldFacts) -> StatusResult:
+    """Write the changed statuses of a World and of its Validators and MembershipKeys, and post the resulting events.
+
+    The events of Validators and MembershipKeys are also posted on the World.
     """
-    context, snapshot, raw, seen = (
-        scope.context,
-        scope.snapshot,
-        scope.snapshot.raw_world,
-        scope.context.status_cache.with_written_status,
-    )
-    told = world_status(facts, seen(raw))
-    world_changes = [*world_events(seen(raw), told)]
-    writes_world_last = _has_failed(raw)
-    records = [] if writes_world_last else [*world_changes]
-    # Each with what is told about the resource itself; of the World that comes last, with all the others.
-    statuses: list[tuple[Object, Mapping[str, Any], Sequence[EventRecord]]] = []
-    if not writes_world_last:
-        statuses.append((raw, told, ()))
-    epoch = facts.directory.epoch if facts.directory is not None else 0
-    for node in facts.validators:
-        if stored := snapshot.raw_validators.get(node.name):
-            new = validator_status(facts, node, seen(stored))
-            statuses.append((stored, new, [*validator_events(seen(stored), new, epoch=epoch)]))
-    referenced_ids = await asyncio.gather(*(_read_referenced_key_id(scope, key) for key in scope.topology.keys))
-    for key, referenced_id in zip(scope.topology.keys, referenced_ids, strict=True):
-        if stored := snapshot.raw_keys.get(key.name):
-            new = key_status(facts, key, seen(stored), referenced_key_id=referenced_id)
-            scope.due_ms.append(milliseconds_of(new.get("progressDeadline")))
-            statuses.append((stored, new, [*key_events(seen(stored), new)]))
-    waiting = [(stored, status) for stored, status, _ in statuses if _differs_only_in_progress(context, stored, status)]
-    for stored, status, changes in statuses:
-        if (stored, status) not in waiting and await _write_status(context, stored, status, changes):
-            records += changes
-        context.refreshed.add(uid_of(stored))
-    for happened in records:
-        await post_event(context, raw, happened)
-    await _write_problem_annotation(context, raw, told)
-    await _write_throttled(scope, waiting)
+    context, raw_world = scope.context, scope.snapshot.raw_world
+    previous_world = context.status_cache.with_written_status(raw_world)
+    new_status = world_status(facts, previous_world)
+    own_events = [*world_events(previous_world, new_status)]
+    member_updates = [*_validator_updates(scope, facts), *await _key_updates(scope, facts)]
+
+    writes_world_last = _has_failed(raw_world)
     if writes_world_last:
-        await _write_status(context, raw, told, world_changes)
-    return told
+        updates, events = member_updates, []
+    else:
+        updates, events = [_StatusUpdate(raw_world, new_status), *member_updates], [*own_events]
+    throttled = []
+    for update in updates:
+        if _differs_only_in_progress(context, update.stored, update.status):
+            throttled.append(update)
+        elif await _write_status(context, update.stored, update.status, update.events):
+            events += update.events
+        context.refreshed.add(uid_of(update.stored))
+    for event in events:
+        await post_event(context, raw_world, event)
+    await _write_problem_annotation(context, raw_world, new_status)
+    next_write_ms = await _write_throttled(scope, throttled)
+    if writes_world_last:
+        await _write_status(context, raw_world, new_status, own_events)
+
+    deadlines = [wait["deadline"] for wait in new_status.get("waits") or []]
+    deadlines += [update.status["progressDeadline"] for update in member_updates if "progressDeadline" in update.status]
+    due_ms = [milliseconds_of(deadline) for deadline in deadlines]
+    if next_write_ms is not None:
+        due_ms.append(next_write_ms)
+    return StatusResult(world_status=new_status, due_ms=tuple(due_ms))
 
 
-async def _write_throttled(scope: WorldScope, waiting: Sequence[tuple[Object, Mapping[str, Any]]]) -> None:
-    """Write one of the statuses that only count more blocks, if it is time for one."""
+def _validator_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpdate]:
+    """Compute the new status and events of each Validator that existed when the reconcile started."""
+    epoch = facts.directory.epoch if facts.directory is not None else 0
+    updates = []
+    for node in facts.validators:
+        if stored := scope.snapshot.raw_validators.get(node.name):
+            previous = scope.context.status_cache.with_written_status(stored)
+            status = validator_status(facts, node, previous)
+            updates.append(_StatusUpdate(stored, status, [*validator_events(previous, status, epoch=epoch)]))
+    return updates
+
+
+async def _key_updates(scope: WorldScope, facts: WorldFacts) -> list[_StatusUpdate]:
+    """Compute the new status and events of each MembershipKey that existed when the reconcile started."""
+    referenced_ids = await asyncio.gather(*(_read_referenced_key_id(scope, key) for key in scope.topology.keys))
+    updates = []
+    for key, referenced_id in zip(scope.topology.keys, referenced_ids, strict=True):
+        if stored := scope.snapshot.raw_keys.get(key.name):
+            previous = scope.context.status_cache.with_written_status(stored)
+            status = key_status(facts, key, previous, referenced_key_id=referenced_id)
+            updates.append(_StatusUpdate(stored, status, [*key_events(previous, status)]))
+    return updates
+
+
+async def _write_throttled(scope: WorldScope, updates: Sequence[_StatusUpdate]) -> int | None:
+    """Write one throttled status if that is due. Return when the next may be written, or None if none is left."""
     context = scope.context
-    chosen = context.throttle.pick_next([stored for stored, _ in waiting], now_ms=scope.now_ms)
-    for stored, status in waiting:
-        if stored is chosen:
-            await _write_status(context, stored, status)
-            context.throttle.record_write(stored, now_ms=scope.now_ms)
-    if len(waiting) > (chosen is not None):
-        scope.due_ms.append(context.throttle.due_ms(scope.now_ms))
+    chosen = context.throttle.pick_next([update.stored for update in updates], now_ms=scope.now_ms)
+    for update in updates:
+        if update.stored is chosen:
+            await _write_status(context, update.stored, update.status)
+            context.throttle.record_write(update.stored, now_ms=scope.now_ms)
+    if all(update.stored is chosen for update in updates):
+        return None
+    return context.throttle.due_ms(scope.now_ms)
 
 
 def _has_failed(world: Object) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import json
 from collections.abc import Mapping
-from dataclasses import field
 from typing import Any, cast
 
 from agentworld_core.dataclass import dataclass
@@ -14,8 +13,10 @@ from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import RestoreSpec
 from agentworld_core.messages import Directory
 from agentworld_core.planning.node_config import Renewal
+from agentworld_core.planning.rollout import RollStep, hold_of
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_operator.plan import files
+from agentworld_operator.plan.observation import LeaseHolder
 from agentworld_operator.reconcile.apply import Applier
 from agentworld_operator.reconcile.backend import KubernetesBackend
 from agentworld_operator.reconcile.context import ApiSnapshot, Context
@@ -23,7 +24,7 @@ from agentworld_operator.resources import objects
 from agentworld_operator.resources.objects import REACHED_HEIGHT, RESTORED_FROM, Object, annotation
 
 
-@dataclass(kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class WorldScope:
     """What one reconcile of one World has in hand; its steps take this, and return what they have found."""
 
@@ -32,8 +33,6 @@ class WorldScope:
     applier: Applier
     topology: Topology
     now_ms: int
-    due_ms: list[int] = field(default_factory=list)
-    """When to look again although nothing may tell us to."""
 
     @functools.cached_property
     def backend(self) -> KubernetesBackend:
@@ -44,6 +43,16 @@ class WorldScope:
     def world(self) -> World:
         """The World as its manifest says."""
         return self.topology.world
+
+    @property
+    def qualified_name(self) -> str:
+        """The World's name in the form ``namespace/name``."""
+        return f"{self.world.metadata.namespace}/{self.world.name}"
+
+    @property
+    def rollout_hold(self) -> RollStep | None:
+        """The wait that a pause or a closed window in ``spec.updateStrategy`` imposes on rollouts now, or None."""
+        return hold_of(self.world.spec.update_strategy, now_ms=self.now_ms)
 
     @property
     def validators(self) -> dict[str, NodePlan]:
@@ -59,6 +68,12 @@ class WorldScope:
     def status_height(self) -> int:
         """The height that this status has."""
         return int((self.stored_status.get("head") or {}).get("height") or 0)
+
+    @property
+    def last_sequencer(self) -> LeaseHolder:
+        """The sequencer and its term according to the stored status."""
+        sequencer = self.stored_status.get("sequencer") or {}
+        return LeaseHolder(str(sequencer.get("holder") or ""), int(sequencer.get("term") or 0))
 
     @property
     def was_initialized(self) -> bool:

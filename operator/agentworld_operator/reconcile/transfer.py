@@ -20,7 +20,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.membership.directory import check_threshold, find_member
 from agentworld_core.ordering.lease import WriterTransfer
 from agentworld_core.planning.topology import TRANSFER_TO
-from agentworld_operator.plan.facts import WorldFacts, holder_of
+from agentworld_operator.plan.observation import NodeObservation, holder_of
 from agentworld_operator.reconcile.events import NORMAL, WARNING, post_world_event
 from agentworld_operator.reconcile.scope import WorldScope
 
@@ -40,16 +40,16 @@ _TRANSIENT_ERROR_CODE = "state_mismatch"
 class TransferResult:
     """Where a transfer is: ``waits`` says for what, ``done`` what came of it; ``asked`` to ask a node again soon."""
 
-    waits: str = ""
+    waiting_for: str = ""
     done: str = ""
-    asked: bool = False
+    retry_soon: bool = False
 
 
 class _Refused(Exception):
     """The lease stays where it is; the message says why."""
 
 
-async def reconcile_transfer(scope: WorldScope, facts: WorldFacts) -> TransferResult:
+async def reconcile_transfer(scope: WorldScope, nodes: NodeObservation) -> TransferResult:
     """Carries out the transfer that the World asks for."""
     raw_world = scope.snapshot.raw_world
     asked = (raw_world["metadata"].get("annotations") or {}).get(TRANSFER_TO)
@@ -57,12 +57,12 @@ async def reconcile_transfer(scope: WorldScope, facts: WorldFacts) -> TransferRe
         return TransferResult()
     wanted = str(asked).strip()
     try:
-        transfer = await _request_transfer(scope, facts, wanted)
+        transfer = await _request_transfer(scope, nodes, wanted)
     except _Refused as why:
         reason, kind = reasons.TRANSFER_REFUSED, WARNING
         says = f"the writer lease does not go to {wanted or 'anybody'}: {why}. The annotation is removed"
     else:
-        if transfer.waits:
+        if transfer.waiting_for:
             return transfer
         reason, says, kind = reasons.WRITER_TRANSFERRED, transfer.done, NORMAL
     log.info("transfer of the writer of %s to %s: %s", scope.world.name, wanted, says)
@@ -71,13 +71,13 @@ async def reconcile_transfer(scope: WorldScope, facts: WorldFacts) -> TransferRe
     return TransferResult()
 
 
-async def _request_transfer(scope: WorldScope, facts: WorldFacts, wanted: str) -> TransferResult:
+async def _request_transfer(scope: WorldScope, nodes: NodeObservation, wanted: str) -> TransferResult:
     """Signs the transfer and has the holder carry it out, or else one other node, which may know better who writes."""
     if scope.topology.party:
         raise _Refused("a shared world has no writer, its members propose in turn")
-    target, directory = _resolve_target(scope, wanted), facts.directory
+    target, directory = _resolve_target(scope, wanted), nodes.membership.directory
     if directory is None:
-        return TransferResult(waits=f"the writer lease is to go to {target}: no node answers")
+        return TransferResult(waiting_for=f"the writer lease is to go to {target}: no node answers")
     if find_member(directory, target) is None:
         raise _Refused(f"{target} is not among the validators that vote")
     holder, term = holder_of(scope.sequencer_lease)
@@ -85,20 +85,20 @@ async def _request_transfer(scope: WorldScope, facts: WorldFacts, wanted: str) -
         return TransferResult(done=f"{target} writes, in term {term}")
     if find_member(directory, holder) is None:
         says = f"the Lease names {holder}, which is no validator" if holder else "no validator holds the Lease"
-        return TransferResult(waits=f"the writer lease is to go to {target}: {says}")
+        return TransferResult(waiting_for=f"the writer lease is to go to {target}: {says}")
     expires = scope.context.now_ms() + TRANSFER_VALIDITY_MS
     unsigned = WriterTransfer(
         world_id=directory.world_id, target_id=target, term=term, expires_at_ms=expires, signatures=()
     )
     try:
-        revoked = facts.membership.statements
+        revoked = nodes.membership.statements
         signed = sign_for_governance(scope.backend, scope.topology, unsigned, directory.governance, revoked=revoked)
         check_threshold(signed, directory)
     except AgentWorldError as error:
         people = "or have people who keep such keys elsewhere run `agentworld writer transfer`"
         raise _Refused(f"it cannot be signed: {error}; restore the Secrets of the governance keys, {people}") from error
     waits = f"the writer lease is to go from {holder} to {target}"
-    for name in sorted(facts.statuses, key=lambda name: (facts.statuses[name].node_id != holder, name))[:2]:
+    for name in sorted(nodes.statuses, key=lambda name: (nodes.statuses[name].node_id != holder, name))[:2]:
         try:
             await scope.backend.client(name, request_timeout=REQUEST_TIMEOUT_SECONDS).transfer_writer(signed)
         except GatewayUnreachable as error:
@@ -106,10 +106,10 @@ async def _request_transfer(scope: WorldScope, facts: WorldFacts, wanted: str) -
         except GatewayError as error:
             if error.code != _TRANSIENT_ERROR_CODE:
                 raise _Refused(error.message) from error
-            return TransferResult(waits=f"{waits}: {error.message}", asked=True)
+            return TransferResult(waiting_for=f"{waits}: {error.message}", retry_soon=True)
         else:
             return TransferResult(done=f"{target} writes instead of {holder}, in term {term + 1}, as the World asked")
-    return TransferResult(waits=f"{waits}: no node that could do it answers", asked=True)
+    return TransferResult(waiting_for=f"{waits}: no node that could do it answers", retry_soon=True)
 
 
 def _resolve_target(scope: WorldScope, wanted: str) -> str:

@@ -50,38 +50,59 @@ _STORAGE_CLASS_ADVICE = (
 
 @dataclass(frozen=True, kw_only=True)
 class VolumeResult:
-    """What came of a validator's volume; all is empty where there is nothing to say."""
+    """The result of reconciling the volume of one validator."""
 
     claim: str = ""
-    """The one to mount."""
-    given_up: str = ""
-    """The claim of one that was left on its machine."""
+    """The name of the claim to mount. It is empty while the validator has no usable claim."""
+    abandoned_claim: str = ""
+    """The name of the claim that this reconcile deleted because its volume is unreachable, if any."""
     problem: tuple[str, str] | None = None
     """The reason and message for Degraded, if the volume is nearly full or stuck."""
+    due_ms: tuple[int, ...] = ()
+    """The times at which the volume must be checked again, in Unix milliseconds."""
 
 
 async def ensure_volume(
     scope: WorldScope, node: NodePlan, status: NodeStatus | None, *, others_have_all: bool
 ) -> VolumeResult:
-    """Makes the volume of a validator unless it has one, grows and labels it, or gives it up.
+    """Create a validator's PersistentVolumeClaim, or resize, relabel or delete the existing one.
 
-    A volume that a former World of this name left behind is never mounted: it keeps its name, ours gets another.
+    An unreachable volume is abandoned only if ``others_have_all``: the other nodes have a quorum and all blocks.
     """
-    for name, claim in sorted(scope.applier.owned("PersistentVolumeClaim").items()):
+    for _, claim in sorted(scope.applier.owned("PersistentVolumeClaim").items()):
         if label(claim, VALIDATOR_LABEL) == node.name:
-            if is_deleting(claim):
-                return VolumeResult(problem=_check_deletion(scope, node, claim))
-            if await _delete_if_unbound_and_outdated(scope, node, claim):
-                return VolumeResult()
-            if others_have_all and await _give_up(scope, node, claim):
-                return VolumeResult(given_up=name)
-            growth = await _grow(scope, node, claim, status)
-            await _sync_metadata(scope, node, claim)
-            return VolumeResult(claim=name, problem=await _check_growth(scope, node, name, growth))
-    taken = scope.applier.get("PersistentVolumeClaim", node.name) is not None
-    name = f"{node.name}-{scope.world.metadata.uid[:8]}" if taken else node.name
-    stored = await scope.applier.create(volume_claim(scope.topology, node, name=name))
-    return VolumeResult(claim=name if stored is not None else "")
+            return await _reconcile_claim(scope, node, claim, status, may_abandon=others_have_all)
+    # A claim of a deleted World with the same name must never be mounted. It keeps its name, and ours gets a suffix.
+    is_name_taken = scope.applier.get("PersistentVolumeClaim", node.name) is not None
+    name = f"{node.name}-{scope.world.metadata.uid[:8]}" if is_name_taken else node.name
+    created = await scope.applier.create(volume_claim(scope.topology, node, name=name))
+    return VolumeResult(claim=name if created is not None else "")
+
+
+async def _reconcile_claim(
+    scope: WorldScope, node: NodePlan, claim: Object, status: NodeStatus | None, *, may_abandon: bool
+) -> VolumeResult:
+    if is_deleting(claim):
+        return _check_deletion(scope, node, claim)
+    if await _delete_if_unbound_and_outdated(scope, node, claim):
+        return VolumeResult()
+
+    abandon_at_ms = _abandon_deadline(scope, node) if may_abandon else None
+    if abandon_at_ms is not None and scope.now_ms >= abandon_at_ms:
+        # The validator starts on another machine with an empty volume, and votes again once it has caught up.
+        await _delete_pod_and_claim(scope, node, claim)
+        return VolumeResult(abandoned_claim=name_of(claim))
+
+    growth = await _grow(scope, node, claim, status)
+    await _sync_metadata(scope, node, claim)
+    patched_claim = scope.applier.children["PersistentVolumeClaim"][name_of(claim)]
+    resize_deadline_ms = await _track_resize(scope, patched_claim)
+    is_overdue = resize_deadline_ms is not None and scope.now_ms >= resize_deadline_ms
+    problem = _find_growth_problem(node, patched_claim, growth, is_overdue=is_overdue)
+    due_ms = [time_ms for time_ms in (abandon_at_ms, resize_deadline_ms) if time_ms is not None]
+    if problem is not None:
+        due_ms.append(scope.now_ms + GROWTH_RETRY_MS)
+    return VolumeResult(claim=name_of(claim), problem=problem, due_ms=tuple(due_ms))
 
 
 def selected_node_of(scope: WorldScope, pod: Object | None) -> str:
@@ -104,11 +125,15 @@ async def _delete_if_unbound_and_outdated(scope: WorldScope, node: NodePlan, cla
             # The API server writes the default class into a claim: this marks a class that a person chose.
             await scope.applier.annotate(claim, {CHOSEN_CLASS: wanted})
         return False
+    await _delete_pod_and_claim(scope, node, claim)
+    return True
+
+
+async def _delete_pod_and_claim(scope: WorldScope, node: NodePlan, claim: Object) -> None:
     pod = scope.applier.get_owned("Pod", node.name)
     if pod is not None:
         await scope.applier.delete(pod)
     await scope.applier.delete(claim)
-    return True
 
 
 async def _grow(scope: WorldScope, node: NodePlan, claim: Object, status: NodeStatus | None) -> Growth:
@@ -132,39 +157,35 @@ async def _grow(scope: WorldScope, node: NodePlan, claim: Object, status: NodeSt
     return growth
 
 
-async def _check_growth(scope: WorldScope, node: NodePlan, claim_name: str, growth: Growth) -> tuple[str, str] | None:
+async def _track_resize(scope: WorldScope, claim: Object) -> int | None:
+    """Return the deadline of a claim's pending resize, or None if there is none. Keep its annotation up to date."""
+    stored_deadline = annotation(claim, RESIZE_DEADLINE)
+    deadline_ms = keep_deadline(stored_deadline, now_ms=scope.now_ms) if describe_pending_resize(claim) else None
+    deadline = "" if deadline_ms is None else timestamp(deadline_ms)
+    if deadline != stored_deadline:
+        await scope.applier.try_patch(claim, {"metadata": {"annotations": {RESIZE_DEADLINE: deadline or None}}})
+    return deadline_ms
+
+
+def _find_growth_problem(node: NodePlan, claim: Object, growth: Growth, *, is_overdue: bool) -> tuple[str, str] | None:
     """Return the reason and message if a volume is nearly full and cannot grow, or if its resize is overdue."""
-    claim = scope.applier.children["PersistentVolumeClaim"][claim_name]
-    pending = describe_pending_resize(claim)
-    noted = annotation(claim, RESIZE_DEADLINE)
-    deadline_ms = keep_deadline(noted, now_ms=scope.now_ms)
-    wanted = timestamp(deadline_ms) if pending else ""
-    if wanted != noted:
-        await scope.applier.try_patch(claim, {"metadata": {"annotations": {RESIZE_DEADLINE: wanted or None}}})
-    is_overdue = bool(pending) and _is_overdue(scope, deadline_ms)
     if growth.blocker and (is_overdue or not growth.may_resolve):
-        scope.due_ms.append(scope.now_ms + GROWTH_RETRY_MS)
         return reasons.VOLUME_NEARLY_FULL, f"the volume of {node.name} is nearly full and {growth.blocker}"
     if is_overdue:
-        scope.due_ms.append(scope.now_ms + GROWTH_RETRY_MS)
-        return reasons.VOLUME_STUCK, f"the volume of {node.name} {pending}"
+        return reasons.VOLUME_STUCK, f"the volume of {node.name} {describe_pending_resize(claim)}"
     return None
 
 
-def _check_deletion(scope: WorldScope, node: NodePlan, claim: Object) -> tuple[str, str] | None:
-    """Return the reason and message if the deletion of a claim is overdue."""
-    if not _is_overdue(scope, milliseconds_of(claim["metadata"].get("deletionTimestamp")) + STALLED_MS):
-        return None
-    return reasons.VOLUME_STUCK, (
+def _check_deletion(scope: WorldScope, node: NodePlan, claim: Object) -> VolumeResult:
+    """Return the result for a claim that is being deleted, which reports a problem once the deletion is overdue."""
+    deadline_ms = milliseconds_of(claim["metadata"].get("deletionTimestamp")) + STALLED_MS
+    if scope.now_ms < deadline_ms:
+        return VolumeResult(due_ms=(deadline_ms,))
+    message = (
         f"claim {name_of(claim)} was deleted and is still Terminating, because a pod or a finalizer holds it."
         f" {node.name} loses its data when its pod ends, and gets no new volume before the claim is gone"
     )
-
-
-def _is_overdue(scope: WorldScope, deadline_ms: int) -> bool:
-    """Return whether a wait is past its deadline, and schedule a reconcile for the deadline."""
-    scope.due_ms.append(deadline_ms)
-    return scope.now_ms >= deadline_ms
+    return VolumeResult(problem=(reasons.VOLUME_STUCK, message))
 
 
 async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> None:
@@ -182,21 +203,11 @@ async def _sync_metadata(scope: WorldScope, node: NodePlan, claim: Object) -> No
         await scope.applier.try_patch(claim, {"metadata": patch})
 
 
-async def _give_up(scope: WorldScope, node: NodePlan, claim: Object) -> bool:
-    """Takes away a claim whose volume is on a machine that does not take the pod, and the pod with it.
-
-    The validator begins elsewhere with an empty volume. It votes again once it has what the others have.
-    """
+def _abandon_deadline(scope: WorldScope, node: NodePlan) -> int | None:
+    """Return when to abandon a validator's volume, or None unless its pod is unschedulable because of that volume."""
     pod = scope.applier.get_owned("Pod", node.name)
     since_ms = None if pod is None else stranded_since_ms(pod)
-    if pod is None or since_ms is None:
-        return False
-    if scope.now_ms < since_ms + ABANDON_AFTER_MS:
-        scope.due_ms.append(since_ms + ABANDON_AFTER_MS)
-        return False
-    await scope.applier.delete(pod)
-    await scope.applier.delete(claim)
-    return True
+    return None if since_ms is None else since_ms + ABANDON_AFTER_MS
 
 
 def _resize_patch(size: str) -> Object:

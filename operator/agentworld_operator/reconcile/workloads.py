@@ -5,17 +5,20 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
+from collections.abc import Mapping
 
 from agentworld_control import conditions as reasons
+from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import set_fields
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.parties import party_named
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
-from agentworld_core.planning.topology import NodePlan, peers_elsewhere
+from agentworld_core.planning.topology import NodePlan, Topology, peers_elsewhere
 from agentworld_operator.plan import files, services
-from agentworld_operator.plan.facts import WorldFacts, implied_manifest
+from agentworld_operator.plan.implied import implied_manifest
+from agentworld_operator.plan.observation import NodeObservation
 from agentworld_operator.plan.pod_state import claim_of, peer_port, read_pod_state
 from agentworld_operator.plan.pods import template_hash, validator_pod
 from agentworld_operator.plan.sinks import Sinks
@@ -27,8 +30,8 @@ from agentworld_operator.reconcile.cleanup import (
     orphaned_pods,
 )
 from agentworld_operator.reconcile.events import WARNING, post_world_event
+from agentworld_operator.reconcile.followers import TemplateChange, ensure_followers
 from agentworld_operator.reconcile.key_backup import build_key_backup
-from agentworld_operator.reconcile.rollout import next_deployment
 from agentworld_operator.reconcile.scope import WorldScope
 from agentworld_operator.reconcile.volumes import ensure_volume
 from agentworld_operator.resources import objects
@@ -48,7 +51,21 @@ START_GRACE_MS = 60_000
 """How long a pod is left to start without a sign of trouble, although it would be made another way by now."""
 
 
-async def ensure_implied_resources(scope: WorldScope) -> list[str]:
+@dataclass(frozen=True, kw_only=True)
+class WorkloadResult:
+    """The work that is left after the volumes, pods and Deployments of a World have been reconciled."""
+
+    outdated_pods: tuple[str, ...]
+    """The validators whose pods run with an older template or network identity. The rollout replaces them."""
+    template_changes: Mapping[str, TemplateChange]
+    """How the pod template of each Deployment was handled, by name."""
+    volume_problems: Mapping[str, tuple[str, str]]
+    """The reason and message for each validator whose volume is nearly full or stuck."""
+    due_ms: tuple[int, ...]
+    """The times at which a volume must be checked again, in Unix milliseconds."""
+
+
+async def ensure_implied_resources(scope: WorldScope) -> tuple[str, ...]:
     """Makes the Validators and MembershipKeys that follow from the World.
 
     A MembershipKey that is made again continues at the generation of its keys: a person counts on from there.
@@ -65,56 +82,56 @@ async def ensure_implied_resources(scope: WorldScope) -> list[str]:
         if stored is not None and stored is scope.snapshot.raw_validators.get(resource.name):
             given = next(item for item in scope.snapshot.validators if item.name == resource.name)
             overruled += [f"Validator {given.name} {path}" for path in set_fields(given.spec, resource.spec)]
-    return overruled
+    return tuple(overruled)
 
 
-async def ensure_workloads(scope: WorldScope, facts: WorldFacts, sinks: Sinks) -> WorldFacts:
+async def ensure_workloads(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> WorkloadResult:
     """Makes all objects as they should be, and takes away those of nodes that left.
 
     Returns the facts with what has yet to follow a change.
     """
     # A lower height is noted once the status says it too: nodes then make blocks, and whoever took over from an
     # operator that was killed in between would think that those are lost again.
-    if facts.reached >= min(scope.recorded_height, scope.status_height):
-        await _record_reached_height(scope, facts)
-    await _ensure_shared_objects(scope, facts, sinks)
-    facts = await _ensure_nodes(scope, facts)
-    directory = facts.membership.in_force
+    if nodes.reached >= min(scope.recorded_height, scope.status_height):
+        await _record_reached_height(scope, nodes)
+    await _ensure_shared_objects(scope, nodes, sinks)
+    result = await _ensure_nodes(scope, nodes)
+    directory = nodes.membership.in_force
     departed = await delete_departed_validators(scope, directory) if directory is not None else []
-    await clear_force_annotations(scope, facts, departed)
+    await clear_force_annotations(scope, nodes, departed)
     await delete_unused_resources(scope, directory)
-    return facts
+    return result
 
 
-async def _record_reached_height(scope: WorldScope, facts: WorldFacts) -> None:
+async def _record_reached_height(scope: WorldScope, nodes: NodeObservation) -> None:
     """Notes on the genesis which height the world has had; whoever takes up the genesis learns it too.
 
     That matters to validators that start, so it is not written for each block, nor for each try to make a pod.
     """
     pods, known = scope.applier.owned("Pod"), scope.context.awaiting_pod
     able = [node for name, node in scope.validators.items() if name in scope.backend.peer_ids and name not in pods]
-    missing = {node.name for node in able if _should_run(facts, node)}
+    missing = {node.name for node in able if _should_run(scope, nodes, node)}
     starts = not missing <= known
     known.clear()
     known.update(missing)
-    height, noted = facts.reached, scope.recorded_height
+    height, noted = nodes.reached, scope.recorded_height
     if scope.genesis_config_map and height and (not noted or height < noted or (starts and height > noted)):
         await scope.applier.annotate(scope.genesis_config_map, {REACHED_HEIGHT: str(height)})
 
 
-async def _ensure_shared_objects(scope: WorldScope, facts: WorldFacts, sinks: Sinks) -> None:
+async def _ensure_shared_objects(scope: WorldScope, nodes: NodeObservation, sinks: Sinks) -> None:
     """Makes what all nodes share: configuration, Services, access, Leases, policies."""
-    applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, facts.membership
+    applier, topology, settings, membership = scope.applier, scope.topology, scope.context.settings, nodes.membership
     pods = applier.children.get("Pod", {})
     peer_ports = {name: port for name, pod in pods.items() if (port := peer_port(pod)) is not None}
     before = (applier.get_owned("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
-    elsewhere = _peers_of_other_parties(facts, before.get(PEERS_FILE, "[]"))
+    elsewhere = _peers_of_other_parties(topology, nodes, before.get(PEERS_FILE, "[]"))
     config = files.node_config_map(
         topology,
         membership.peer_ids,
         peer_ports,
         reached=scope.recorded_height,
-        sealed=build_key_backup(scope, genesis_hash=facts.genesis_hash),
+        sealed=build_key_backup(scope, genesis_hash=nodes.genesis_hash),
         restored=scope.restored_from,
         renewal=scope.rekey,
         elsewhere=elsewhere,
@@ -143,21 +160,21 @@ async def _ensure_shared_objects(scope: WorldScope, facts: WorldFacts, sinks: Si
     elif former is not None:
         await applier.delete(former)
     ready = [name for name, pod in applier.owned("Pod").items() if read_pod_state(name, pod).ready]
-    budget = services.disruption_budget(topology, membership.in_force, ready, present=facts.present)
+    budget = services.disruption_budget(topology, membership.in_force, ready, present=nodes.present_elsewhere)
     desired += [budget] if budget else []
     for node in scope.validators.values():
         desired += services.node_access(topology, node)
     for obj in desired:
         await applier.ensure(obj)
-    await _ensure_leases(scope, facts, keep=desired)
+    await _ensure_leases(scope, nodes, keep=desired)
 
 
-def _peers_of_other_parties(facts: WorldFacts, before: str) -> list[Object]:
+def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, before: str) -> list[Object]:
     """Returns the peers at other parties; while no node knows the members, those of the list from before stay."""
-    topology, directory = facts.topology, facts.membership.in_force
-    if not topology.party or facts.genesis is None:
+    directory = nodes.membership.in_force
+    if not topology.party or nodes.genesis is None:
         return []
-    rows = peers_elsewhere(topology, directory or facts.genesis.directory)
+    rows = peers_elsewhere(topology, directory or nodes.genesis.directory)
     with contextlib.suppress(ValueError, TypeError, AttributeError):  # a list that was damaged is made again
         known = [row for row in json.loads(before) if party_named(row.get("node_id", "")) not in ("", topology.party)]
         if known and directory is None:
@@ -165,14 +182,14 @@ def _peers_of_other_parties(facts: WorldFacts, before: str) -> list[Object]:
     return rows
 
 
-async def _ensure_leases(scope: WorldScope, facts: WorldFacts, *, keep: list[Object]) -> None:
+async def _ensure_leases(scope: WorldScope, nodes: NodeObservation, *, keep: list[Object]) -> None:
     """Makes the Leases, and takes away all else that nodes share and need no more.
 
     A writer's Lease that was deleted is made again with the last term that is known, so that terms only grow.
     """
     applier, leaving = scope.applier, orphaned_pods(scope)
-    terms = [max(status.writer_term, status.head.term) for status in facts.statuses.values()]
-    last_term, had_lease = max([*terms, facts.last_writer[1]]), scope.sequencer_lease is not None
+    terms = [max(status.writer_term, status.head.term) for status in nodes.statuses.values()]
+    last_term, had_lease = max([*terms, scope.last_sequencer.term]), scope.sequencer_lease is not None
     leases = services.leases(scope.topology, last_term=last_term)
     for obj in leases:
         await applier.create(obj)
@@ -187,36 +204,39 @@ async def _ensure_leases(scope: WorldScope, facts: WorldFacts, *, keep: list[Obj
         await post_world_event(scope, reasons.LEASE_MADE_AGAIN, f"{says} {last_term}", kind=WARNING)
 
 
-async def _ensure_nodes(scope: WorldScope, facts: WorldFacts) -> WorldFacts:
-    """Makes volumes and pods of the validators that should run, and the followers; adds what waits to the facts."""
+async def _ensure_nodes(scope: WorldScope, nodes: NodeObservation) -> WorkloadResult:
+    """Makes volumes and pods of the validators that should run, and the followers; adds what waits to the nodes."""
     config = (scope.applier.get("ConfigMap", objects.node_config(scope.world.name)) or {}).get("data") or {}
     # The version of the Secret, not its content: whoever sees a pod could try to guess that.
     sinks = (scope.applier.get("Secret", objects.sinks_secret(scope.world.name)) or {}).get("metadata") or {}
     shared = digest_of([config.get(PEERS_FILE), config.get(SETTINGS_FILE), sinks.get("resourceVersion")])
     outdated, volumes = [], {}
     for name, node in scope.validators.items():
-        if _should_run(facts, node):
-            others = [status for other, status in facts.statuses.items() if other != name]
-            others_have_all = facts.have_all(others)
-            volumes[name] = await ensure_volume(scope, node, facts.statuses.get(name), others_have_all=others_have_all)
+        if _should_run(scope, nodes, node):
+            others = [status for other, status in nodes.statuses.items() if other != name]
+            others_have_all = nodes.can_continue_with(others)
+            volumes[name] = await ensure_volume(scope, node, nodes.statuses.get(name), others_have_all=others_have_all)
             if await _ensure_pod(scope, node, claim=volumes[name].claim, shared=shared):
                 outdated.append(name)
         elif pod := scope.applier.get_owned("Pod", name):
             await scope.applier.delete(pod)
-    changes = await _ensure_followers(scope, digest_of(config))
+    changes = await ensure_followers(scope, digest_of(config))
     for name, volume in volumes.items():
-        if volume.given_up:
-            says = f"{name} leaves its volume {volume.given_up}, which it cannot reach, and begins with an empty one"
-            await post_world_event(scope, reasons.VOLUME_GIVEN_UP, f"{says}: the others have all blocks", kind=WARNING)
+        if volume.abandoned_claim:
+            message = (
+                f"{name} leaves its volume {volume.abandoned_claim}, which it cannot reach, and begins with an empty"
+                " one: the others have all blocks"
+            )
+            await post_world_event(scope, reasons.VOLUME_GIVEN_UP, message, kind=WARNING)
     # Who has another identity by now has to start again with it.
     identities = scope.backend.peer_ids
-    reported = {name: status.peer_id for name, status in facts.statuses.items() if name in identities}
+    reported = {name: status.peer_id for name, status in nodes.statuses.items() if name in identities}
     outdated += [name for name, peer_id in reported.items() if peer_id not in ("", identities[name])]
-    return dataclasses.replace(
-        facts,
-        outdated=tuple(dict.fromkeys([*outdated, *facts.strangers])),
-        deployments=changes,
+    return WorkloadResult(
+        outdated_pods=tuple(dict.fromkeys([*outdated, *nodes.stale_pods])),
+        template_changes=changes,
         volume_problems={name: volume.problem for name, volume in volumes.items() if volume.problem},
+        due_ms=tuple(time_ms for volume in volumes.values() for time_ms in volume.due_ms),
     )
 
 
@@ -253,24 +273,10 @@ async def _ensure_pod(scope: WorldScope, node: NodePlan, *, claim: str, shared: 
     return is_outdated
 
 
-async def _ensure_followers(scope: WorldScope, config: str) -> dict[str, str]:
-    """Makes the gateways and observers; returns what their Deployments do about a change, by name."""
-    kinds, changes = services.follower_kinds(scope.topology), {}
-    if any(name in scope.backend.peer_ids for name in scope.validators) and not scope.applier.foreign:
-        for kind in kinds:
-            desired, change = next_deployment(scope, kind)
-            changes[name_of(desired)] = change
-            await scope.applier.ensure(desired)
-    await scope.applier.prune("Deployment", [objects.follower_name(scope.world.name, kind) for kind in kinds])
-    for pod in (pod for kind in kinds for pod in scope.applier.pods_of(kind)):
-        await scope.applier.annotate(pod, {MOUNTS_REVISION: config})
-    return changes
-
-
-def _should_run(facts: WorldFacts, node: NodePlan) -> bool:
+def _should_run(scope: WorldScope, nodes: NodeObservation, node: NodePlan) -> bool:
     """True when the validator's pod should be there: not after it has left, nor while it is suspended."""
-    directory = facts.membership.in_force
-    if facts.is_suspended(node):
+    directory = nodes.membership.in_force
+    if scope.topology.is_suspended(node):
         return False
     return not (node.leaving and directory is not None and find_member(directory, node.node_id) is None)
 

@@ -13,7 +13,7 @@ from agentworld_core.planning.immutable_fields import check_change, not_effectiv
 from agentworld_core.planning.topology import NEW_WORLD, Topology, plan_world
 from agentworld_operator.kube import OWN_KINDS
 from agentworld_operator.plan import files, services
-from agentworld_operator.plan.facts import implied_manifest
+from agentworld_operator.plan.implied import implied_manifest
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod, volume_claim
 from agentworld_operator.plan.sinks import plan_sinks, referenced_objects
 from agentworld_operator.reconcile.apply import covers

@@ -14,7 +14,7 @@ from agentworld_control.conditions import Condition
 from agentworld_core.consensus import status as progress
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_operator.plan.pod_state import read_pod_state, stranded_since_ms
-from agentworld_operator.reconcile.read import fingerprint, select_authentic
+from agentworld_operator.reconcile.poll import fingerprint, select_authentic
 from agentworld_operator.resources.status import base_status, merge_patch, milliseconds_of
 
 READY = Condition(type="Ready", status="True", reason="AsExpected", message="fine")

@@ -9,11 +9,27 @@ from agentworld_control.membership import MembershipResult
 from agentworld_core.codec import encode
 from agentworld_core.messages import Equivocation, Proposal, Revocation
 from agentworld_core.planning.topology import plan_world
+from agentworld_operator.plan.alert_status import redelivery_rows
 from agentworld_operator.plan.facts import WorldFacts
+from agentworld_operator.plan.observation import ClusterObservation, LeaseHolder
 from agentworld_operator.plan.status import world_status
 from agentworld_operator.resources.objects import to_base64
 from tests.chart.crd import status_errors
 from tests.unit.core.manifests.samples import manifest, world
+
+EMPTY_CLUSTER = ClusterObservation(
+    validators={},
+    gateways={},
+    observers={},
+    restarting=(),
+    observer_address="",
+    pending_load_balancers=(),
+    foreign=(),
+    refused=(),
+    sequencer_lease=None,
+    comparer="",
+    redelivery_holders={},
+)
 
 
 def revocation(number: int) -> Revocation:
@@ -30,14 +46,30 @@ def revocation(number: int) -> Revocation:
 @pytest.mark.slow
 def test_the_newest_rows_stay_and_the_counts_are_of_all() -> None:
     last = [LastAlert(node_id=f"n{number}", code="disk_full", raised_ms=number * 1000) for number in range(600)]
+    topology = plan_world(world(), (), ())
+    statuses = {"aurora-0": NodeStatus(alerts=AlertsState(accepted=600, delivered=600, last=tuple(last)))}
     facts = WorldFacts(
-        topology=plan_world(world(), (), ()),
+        topology=topology,
         now_ms=1,
         membership=MembershipResult(statements={item.key_id: item for item in map(revocation, range(1100))}),
-        statuses={"aurora-0": NodeStatus(alerts=AlertsState(accepted=600, delivered=600, last=tuple(last)))},
+        statuses=statuses,
+        replay_rows=redelivery_rows(topology, statuses, [], lease_holders={}, now_ms=1),
+        followers=tuple(f"gateway-{number}" for number in range(300)),
+        cluster=EMPTY_CLUSTER,
         genesis=None,
         peer_ids={},
-        followers=tuple(f"gateway-{number}" for number in range(300)),
+        stored_keys={},
+        last_sequencer=LeaseHolder("", 0),
+        blocker=None,
+        ignored_restore="",
+        module_errors=(),
+        next_step="",
+        card="",
+        evidence={},
+        bucket_height=None,
+        transfer_wait="",
+        volume_problems={},
+        rollout_step=None,
     )
     status = world_status(facts, manifest("World", "aurora", {}))
 

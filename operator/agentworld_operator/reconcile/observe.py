@@ -1,0 +1,123 @@
+"""Build the two observations of a reconcile from data that it has already read. Nothing here makes a request."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from agentworld_client.status import STOPPING, height_to_have
+from agentworld_control.membership import MembershipResult
+from agentworld_core.planning.topology import IMPLIED_LABEL
+from agentworld_operator.plan.observation import ClusterObservation, NodeObservation, head_height, holder_of
+from agentworld_operator.plan.pod_state import FULL_QUOTA, PodState, is_restarting, read_pod_state, replica_failure_of
+from agentworld_operator.plan.services import peer_address, pending_load_balancers
+from agentworld_operator.plan.volumes import with_recovery_advice
+from agentworld_operator.reconcile.genesis import GenesisResult
+from agentworld_operator.reconcile.poll import NodeReports
+from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.reconcile.volumes import selected_node_of
+from agentworld_operator.resources import objects
+from agentworld_operator.resources.objects import Object, name_of
+
+_FOLLOWER_TEMPLATES = {
+    "gateway": "spec.gateway.template of the World",
+    "observer": "spec.observers.template of the World",
+}
+"""The field that configures the pods of each kind of follower, as messages name it."""
+
+
+def observe_nodes(
+    scope: WorldScope, genesis_result: GenesisResult, reports: NodeReports, membership: MembershipResult
+) -> NodeObservation:
+    """Combine the nodes' reports with the genesis and the membership, and derive the height that the world reached."""
+    statuses = reports.statuses.values()
+    known_height = max(head_height(statuses, membership.directory), scope.recorded_height)
+    if scope.recorded_height:
+        # The status is updated more often than the recorded height, but is used only once a height has been recorded.
+        known_height = max(known_height, scope.status_height)
+    return NodeObservation(
+        genesis=genesis_result.genesis,
+        genesis_hash=genesis_result.genesis_hash,
+        statuses=reports.statuses,
+        startups=reports.startups,
+        stale_pods=reports.stale_pods,
+        membership=membership,
+        reached=height_to_have(known_height, statuses, scope.world.metadata.annotations),
+    )
+
+
+def observe_cluster(scope: WorldScope, nodes: NodeObservation) -> ClusterObservation:
+    """Return the state of a World's pods, Services and Leases, including the writes of this reconcile so far."""
+    applier, world_name = scope.applier, scope.world.name
+    leases = applier.owned("Lease")
+    validators = {name: _observe_validator(scope, nodes, name) for name in scope.validators}
+    observers = _observe_followers(scope, "observer")
+    # A node may learn that its pod is being deleted before our list of pods shows it.
+    stopping = [name for name, status in nodes.statuses.items() if status.sync_reason == STOPPING]
+    return ClusterObservation(
+        validators=validators,
+        gateways=_observe_followers(scope, "gateway"),
+        observers=observers,
+        restarting=tuple(
+            name for name, pod in validators.items() if name in stopping or is_restarting(pod, now_ms=scope.now_ms)
+        ),
+        observer_address=peer_address(
+            applier.get_owned("Service", objects.follower_name(world_name, "observer")),
+            [pod.host_ip for _, pod in sorted(observers.items()) if pod.ready],
+        ),
+        pending_load_balancers=tuple(pending_load_balancers(scope.topology, applier.owned("Service"))),
+        foreign=tuple(dict.fromkeys(applier.foreign)),
+        refused=_describe_refusals(scope),
+        sequencer_lease=scope.sequencer_lease,
+        comparer=_find_comparer(scope, leases),
+        redelivery_holders={
+            node.name: holder_of(leases.get(objects.redelivery_lease(world_name, node.name))).node_id
+            for node in scope.topology.nodes
+        },
+    )
+
+
+def _observe_validator(scope: WorldScope, nodes: NodeObservation, name: str) -> PodState:
+    pod = scope.applier.get_owned("Pod", name)
+    state = read_pod_state(name, pod, template=_template_field(scope, name), place=selected_node_of(scope, pod))
+    return with_recovery_advice(state, scope.topology, nodes)
+
+
+def _observe_followers(scope: WorldScope, kind: str) -> dict[str, PodState]:
+    template = _FOLLOWER_TEMPLATES[kind]
+    return {name_of(pod): read_pod_state(name_of(pod), pod, template=template) for pod in scope.applier.pods_of(kind)}
+
+
+def _find_comparer(scope: WorldScope, leases: Mapping[str, Object]) -> str:
+    """Return the id of the validator whose comparison of the members' revocations goes into the status."""
+    if scope.topology.party and scope.topology.members:
+        # The validators of a party hold no Lease. Each of them compares, so the first one will do.
+        return scope.topology.members[0].node_id
+    return holder_of(leases.get(objects.reconcile_lease(scope.world.name))).node_id
+
+
+def _template_field(scope: WorldScope, validator: str) -> str:
+    """Return the field that configures a validator's pod, as messages name it."""
+    is_implied = scope.topology.validator(validator).metadata.labels.get(IMPLIED_LABEL) == "true"
+    return "spec.validators.template of the World" if is_implied else f"spec of Validator {validator}"
+
+
+def _describe_refusals(scope: WorldScope) -> tuple[str, ...]:
+    """Return a message for each write that the API server refused to the operator or to one of its Deployments.
+
+    A message about a pod also names the field that configures the pod.
+    """
+    templates = {f"Pod {node.name}": _template_field(scope, node.name) for node in scope.topology.members}
+    refusals = list(scope.applier.refused)
+    for kind, follower_template in _FOLLOWER_TEMPLATES.items():
+        name = objects.follower_name(scope.world.name, kind)
+        templates[f"Deployment {name}"] = follower_template
+        deployment = scope.applier.get("Deployment", name)
+        if deployment is not None and (failure := replica_failure_of(deployment)):
+            if deployment["status"].get("replicas", 0) > 0 and FULL_QUOTA in failure:
+                failure += "; a change needs room for one pod more than the World has"
+            refusals.append(f"Deployment {name}: {failure}")
+    messages = []
+    for refusal in refusals:
+        template = templates.get(refusal.partition(":")[0])
+        messages.append(f"{refusal} (made from {template})" if template else refusal)
+    return tuple(messages)

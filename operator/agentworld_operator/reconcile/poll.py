@@ -1,0 +1,187 @@
+"""Poll the status of a World's nodes over HTTP, and discard the answers that cannot be trusted.
+
+No watch reports a change inside a node. The controller therefore also polls between reconciles, and compares a
+``Fingerprint`` of the answers with that of the last reconcile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from agentworld_client.startup import Startup, round_progress
+from agentworld_client.status import NodeStatus
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import AgentWorldError, InvalidSignature
+from agentworld_core.membership.directory import find_member
+from agentworld_core.world.modules.capacity import size_warning
+from agentworld_operator.plan.pod_state import PodState
+from agentworld_operator.reconcile.context import Context
+from agentworld_operator.reconcile.scope import WorldScope
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeReports:
+    """The result of polling all nodes of a World once."""
+
+    statuses: Mapping[str, NodeStatus]
+    """The answers that passed verification, by pod name."""
+    startups: Mapping[str, str]
+    """The progress of the nodes that are loading their data directories, by pod name."""
+    stale_pods: tuple[str, ...]
+    """The members' pods whose answers were discarded, usually because they run with a replaced network identity."""
+
+
+async def poll_nodes(scope: WorldScope, genesis_hash: str) -> NodeReports:
+    """Poll all pods of a World, and keep the answers that come from the expected node with this genesis."""
+    pods = scope.backend.pods.values()
+    answers = await poll_statuses(scope.context, pods)
+    identities = _allowed_peer_ids(scope, genesis_hash)
+    validators = {name: node.node_id for name, node in scope.validators.items()}
+    statuses = select_authentic(answers, genesis_hash=genesis_hash, validators=validators, identities=identities)
+    return NodeReports(
+        statuses=statuses,
+        startups=startups_of(scope.context, pods),
+        stale_pods=tuple(name for name in identities if name in answers and name not in statuses),
+    )
+
+
+def _allowed_peer_ids(scope: WorldScope, genesis_hash: str) -> dict[str, set[str]]:
+    """Return the peer ids that each member may report: those in its Secret and in the active or pending directory.
+
+    Right after the operator starts, no membership directory is known. The result is then empty and restricts no node,
+    because the operator can learn the directory only from the nodes.
+    """
+    previous = scope.context.membership.get(genesis_hash)
+    if previous is None:
+        return {}
+    directories = [directory for directory in (previous.directory, previous.pending) if directory is not None]
+    allowed = {}
+    for node in scope.topology.members:
+        members = [find_member(directory, node.node_id) for directory in directories]
+        listed_ids = {member.peer_id for member in members if member is not None}
+        if listed_ids and node.name in scope.backend.peer_ids:
+            allowed[node.name] = {*listed_ids, scope.backend.peer_ids[node.name]}
+    return allowed
+
+
+async def poll_statuses(context: Context, pods: Iterable[PodState]) -> dict[str, NodeStatus]:
+    """Returns the status of every pod that answers, by pod name; all are asked at the same time."""
+    asked = [pod for pod in pods if pod.address]
+    answers = await asyncio.gather(*(_fetch_status(context, pod) for pod in asked))
+    return {pod.name: answer for pod, answer in zip(asked, answers, strict=True) if answer is not None}
+
+
+async def _fetch_status(context: Context, pod: PodState) -> NodeStatus | None:
+    """Returns what a pod says; a node of an older release signs nothing, one that has signed before always does."""
+    try:
+        document, signer = await context.nodes(pod.address).signed_status()
+        status = NodeStatus.from_json(document)
+    except InvalidSignature as error:
+        log.warning("pod %s is not believed: %s", pod.name, error)
+        return None
+    except AgentWorldError as error:
+        log.debug("pod %s: %s", pod.name, error)
+        if (startup := Startup.from_error(error)) is None:
+            context.startups.pop(pod.uid, None)
+        else:
+            context.startups[pod.uid] = round_progress(startup.description)
+        return None
+    context.startups.pop(pod.uid, None)
+    if signer:
+        context.signing.add(pod.uid)
+    elif pod.uid in context.signing:
+        log.warning("pod %s is not believed: it signs what it says, and this answer is not signed", pod.name)
+        return None
+    return status
+
+
+def startups_of(context: Context, pods: Iterable[PodState]) -> dict[str, str]:
+    """Return the progress of the nodes that were loading their data directories at the last ``poll``, by pod name."""
+    return {pod.name: context.startups[pod.uid] for pod in pods if pod.address and pod.uid in context.startups}
+
+
+def select_authentic(
+    answers: Mapping[str, NodeStatus],
+    *,
+    genesis_hash: str,
+    validators: Mapping[str, str],
+    identities: Mapping[str, Collection[str]],
+) -> dict[str, NodeStatus]:
+    """Returns the statuses that come from who was asked, in this very world: an address may by now be another pod's.
+
+    ``validators`` has their node ids by name; whoever else was asked may say any other id. ``identities`` has the peer
+    ids under which members may speak.
+    """
+
+    def is_own(name: str, status: NodeStatus) -> bool:
+        is_asked = (
+            status.node_id == validators[name] if name in validators else status.node_id not in validators.values()
+        )
+        is_known = name not in identities or status.peer_id in ("", *identities[name])
+        return is_asked and is_known and status.genesis_hash in ("", genesis_hash)
+
+    return {name: status for name, status in answers.items() if is_own(name, status)}
+
+
+class Fingerprint(NamedTuple):
+    """What nodes say, by what its change calls for: ``facts`` for a pass at once, ``heights`` for one before long."""
+
+    facts: tuple[object, ...] = ()
+    heights: tuple[tuple[int, ...], ...] = ()
+
+
+def fingerprint(statuses: Mapping[str, NodeStatus]) -> Fingerprint:
+    """Returns what, when it changes, calls for another pass."""
+    peers = {status.peer_id for status in statuses.values()}
+    own = {status.node_id for status in statuses.values()}
+    others = {name: [item for item in status.members if item.node_id not in own] for name, status in statuses.items()}
+    facts = tuple(
+        (
+            name,
+            peers.intersection(status.connected_peers),
+            [(item.node_id, item.connected, item.in_step) for item in others[name]],
+            status.node_id,
+            status.head.height > 0,
+            status.directory,
+            status.pending,
+            status.revoked,
+            status.active_key_id,
+            status.available_key_ids,
+            status.voting,
+            status.writer,
+            status.writer_term,
+            status.sync_state,
+            status.proofs,
+            (dataclasses.replace(status.alerts, sinks=()), status.alerts.refusing),
+            (status.reconciliation.compared_ms > 0, status.reconciliation.members),
+            (status.bucket_complete, status.bucket_problem, status.bucket_late),
+            status.nearly_full,
+            (status.key_problems, status.beat_problem, status.open_proposals),
+            bool(size_warning(status.state_bytes, status.state_limit_bytes)),
+            [skew.describe() for skew in status.clock_skews],
+            # What changes while blocks are decided would be news all the time.
+            status.progress if status.progress is not None and status.progress.stalled else None,
+        )
+        for name, status in sorted(statuses.items())
+    )
+    heights = (
+        (status.head.height, status.bucket_height, *(item.height for item in others[name]))
+        for name, status in sorted(statuses.items())
+    )
+    return Fingerprint(facts, tuple(heights))
+
+
+async def has_drafts(context: Context, pods: Iterable[PodState]) -> bool:
+    """True when one of these nodes has heard of a document that waits for signatures."""
+    for pod in pods:
+        try:
+            return bool(await context.nodes(pod.address).drafts())
+        except AgentWorldError as error:
+            log.debug("the documents that wait at pod %s: %s", pod.name, error)
+    return False

@@ -1,0 +1,129 @@
+"""Collect the results of a reconcile's steps, and assemble the input of the status from them."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+
+from agentworld_core.consensus.equivocation import offender_of
+from agentworld_core.dataclass import dataclass
+from agentworld_core.errors import InvalidField
+from agentworld_core.messages import Equivocation
+from agentworld_operator.plan.alert_status import dead_letter_counts, redelivery_rows
+from agentworld_operator.plan.facts import WorldFacts
+from agentworld_operator.plan.observation import ClusterObservation, NodeObservation
+from agentworld_operator.plan.sinks import Sinks
+from agentworld_operator.reconcile.adoption import AdoptionResult
+from agentworld_operator.reconcile.genesis import GenesisResult
+from agentworld_operator.reconcile.redelivery import RedeliveryResult
+from agentworld_operator.reconcile.rollout import RolloutResult
+from agentworld_operator.reconcile.scope import WorldScope
+from agentworld_operator.reconcile.transfer import TransferResult
+from agentworld_operator.reconcile.workloads import WorkloadResult
+
+
+@dataclass(frozen=True, kw_only=True)
+class AppliedChanges:
+    """The results of the steps that run only if the World has a genesis and the operator may change it."""
+
+    identity_errors: Mapping[str, InvalidField]
+    """The network identities that are lost or unusable, by resource, such as ``Validator aurora-0``."""
+    workloads: WorkloadResult
+    transfer: TransferResult
+    redelivery: RedeliveryResult
+
+
+@dataclass(frozen=True, kw_only=True)
+class StepResults:
+    """The results of the steps of one reconcile.
+
+    None means that a step was skipped. A step that ran and found nothing has an empty result.
+    """
+
+    adoption: AdoptionResult
+    overruled_fields: tuple[str, ...] | None
+    """The fields that a user has set on implied Validators, although the World's template decides them."""
+    key_errors: Mapping[str, InvalidField]
+    """The keys and identities that cannot be read or created, by resource, such as ``MembershipKey root``."""
+    sinks: Sinks
+    genesis: GenesisResult
+    card: str | None
+    """The signed card of a party. None if the World is not a party, or if its card cannot be built yet."""
+    changes: AppliedChanges | None
+    evidence: Mapping[str, Equivocation] | None
+    """The verified proofs that a validator voted twice, by content id."""
+    bucket_height: int | None
+    """The last block in the bucket of a hibernated World. It is also None if the bucket cannot be read."""
+    rollout: RolloutResult | None
+
+    @property
+    def due_ms(self) -> list[int]:
+        """The times at which the steps have asked for another reconcile, in Unix milliseconds."""
+        due_ms: list[int] = []
+        if self.changes is not None:
+            due_ms += [*self.changes.workloads.due_ms, *self.changes.redelivery.due_ms]
+        if self.rollout is not None and self.rollout.step is not None and self.rollout.step.until_ms:
+            due_ms.append(self.rollout.step.until_ms)
+        return due_ms
+
+
+def assemble_facts(
+    scope: WorldScope, nodes: NodeObservation, cluster: ClusterObservation, results: StepResults
+) -> WorldFacts:
+    """Combine the observations and step results of a reconcile into the input of all statuses.
+
+    A skipped step has nothing to report. This is the only place that turns its None into empty values.
+    """
+    changes, rollout = results.changes, results.rollout
+    identity_errors = changes.identity_errors if changes is not None else {}
+    # A node that has just replayed its dead letters has reported newer alert counters.
+    statuses = changes.redelivery.statuses if changes is not None else nodes.statuses
+    evidence = results.evidence or {}
+    stored_world = scope.context.status_cache.with_written_status(scope.snapshot.raw_world)
+    replay_rows = redelivery_rows(
+        scope.topology,
+        statuses,
+        (stored_world.get("status") or {}).get("replay") or [],
+        lease_holders=cluster.redelivery_holders,
+        now_ms=scope.now_ms,
+    )
+    return WorldFacts(
+        topology=dataclasses.replace(scope.topology, overruled=results.overruled_fields or ()),
+        now_ms=scope.now_ms,
+        last_sequencer=scope.last_sequencer,
+        # Adoption and genesis
+        blocker=results.adoption.blocker,
+        ignored_restore=results.adoption.ignored,
+        genesis=nodes.genesis,
+        genesis_hash=nodes.genesis_hash,
+        module_errors=results.genesis.module_errors,
+        next_step=results.genesis.next_step,
+        card=results.card or "",
+        # Keys and members
+        stored_keys=scope.backend.stored_keys,
+        peer_ids=scope.backend.peer_ids,
+        lost_keys={**results.key_errors, **results.genesis.config_map_errors, **identity_errors},
+        membership=nodes.membership,
+        unsigned=(*results.genesis.unsigned, *nodes.membership.unsigned),
+        evidence=evidence,
+        double_votes=[(offender_of(proof), proof.first.key_id) for proof in evidence.values()],
+        # Nodes and blocks
+        statuses=statuses,
+        startups=nodes.startups,
+        reached=nodes.reached,
+        bucket_height=results.bucket_height,
+        transfer_wait=changes.transfer.waiting_for if changes is not None else "",
+        # Pods and volumes
+        cluster=cluster,
+        followers=cluster.running_followers,
+        serves_clients=any(pod.ready for pod in cluster.gateways.values()),
+        comparer=cluster.comparer,
+        restarting=cluster.restarting,
+        volume_problems=changes.workloads.volume_problems if changes is not None else {},
+        outdated=rollout.outdated if rollout is not None else (),
+        rollout_step=rollout.step if rollout is not None else None,
+        # Alerts
+        missing_secrets=results.sinks.missing,
+        replay_rows=replay_rows,
+        dead_letters=dead_letter_counts(replay_rows),
+    )
