@@ -96,7 +96,7 @@ class _Rollout:
             wait = await self._replace(scope.validators[step.replace], pod)
             if wait is not None:
                 step = wait
-        if scope.rollout_hold is None:
+        if scope.rollout_hold is None and self._turns.has(scope.qualified_name):
             image_fails = self._does_default_image_fail()
             self._turns.observe(
                 scope.qualified_name, outdated=self._outdated_pods, image_fails=image_fails, now_ms=scope.now_ms
