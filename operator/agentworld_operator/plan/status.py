@@ -116,6 +116,17 @@ def outdated_status(
     return without_empty({**_with_conditions(member, changed, now_ms=now_ms), "phase": ""})
 
 
+def orphaned_status(member: Object, world: str, *, now_ms: int) -> dict[str, Any]:
+    """Return the status of a Validator or MembershipKey whose World does not exist.
+
+    Its only condition is Ready, with the reason WorldMissing. It has no phase, because no node is polled any more.
+    """
+    message = f"there is no World {world} in this namespace: make it, or delete this {member['kind']}"
+    ready = false(reasons.READY, reasons.WORLD_MISSING, message)
+    kept = {field: value for field, value in (member.get("status") or {}).items() if field != "phase"}
+    return {**kept, **base_status(member, [ready], now_ms=now_ms)}
+
+
 def _with_conditions(stored: Object, conditions: Sequence[Condition], *, now_ms: int) -> dict[str, Any]:
     """Return the stored status with the first of these conditions of each type. Its observedGeneration stays."""
     replaced: dict[str, Condition] = {}

@@ -15,6 +15,7 @@ from agentworld_core.planning.topology import IMPLIED_LABEL, VALIDATOR_LABEL, To
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.plan.keys import KEY_LABEL
 from agentworld_operator.plan.observation import NodeObservation
+from agentworld_operator.plan.status import orphaned_status
 from agentworld_operator.reconcile.backend import key_id_in
 from agentworld_operator.reconcile.context import Context
 from agentworld_operator.reconcile.events import post_world_event
@@ -33,7 +34,7 @@ from agentworld_operator.resources.objects import (
     name_of,
     uid_of,
 )
-from agentworld_operator.resources.status import base_status, merge_patch
+from agentworld_operator.resources.status import merge_patch
 
 log = logging.getLogger(__name__)
 
@@ -147,12 +148,7 @@ async def release_orphaned_resources(context: Context, namespace: str, world: st
             await _drop_finalizer(context, raw)
             if is_deleting(raw):
                 continue
-            message = f"there is no World {world} in this namespace: make it, or delete this {kind}"
-            stored = raw.get("status") or {}
-            ready = reasons.false(reasons.READY, reasons.WORLD_MISSING, message)
-            status = {**stored, **base_status(raw, [ready], now_ms=context.now_ms())}
-            status.pop("phase", None)  # no node is polled any more, so the Validator must not stay Voting
-            patch = merge_patch(stored, status)
+            patch = merge_patch(raw.get("status") or {}, orphaned_status(raw, world, now_ms=context.now_ms()))
             if patch:
                 await context.kube.patch_status(kind, namespace, name_of(raw), patch)
 
