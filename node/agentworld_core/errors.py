@@ -8,6 +8,33 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+__all__ = [
+    "RETRYABLE_WIRE_CODES",
+    "WIRE_CODES",
+    "ActorLimit",
+    "AgentWorldError",
+    "Busy",
+    "Expired",
+    "HashMismatch",
+    "InvalidField",
+    "InvalidSignature",
+    "KeyRevoked",
+    "MalformedEncoding",
+    "NewerFormat",
+    "NonceUsed",
+    "NotAvailable",
+    "NotFound",
+    "Paused",
+    "RateLimited",
+    "ReceiptPruned",
+    "StateMismatch",
+    "TimedOut",
+    "TooLarge",
+    "Unauthorized",
+    "Unsupported",
+    "WrongWorld",
+]
+
 RETRYABLE_WIRE_CODES = frozenset({"ERR_BUSY", "ERR_RATE_LIMITED", "ERR_TIMEOUT", "ERR_NOT_AVAILABLE"})
 WIRE_CODES = RETRYABLE_WIRE_CODES | {
     "ERR_NOT_FOUND",
