@@ -24,9 +24,7 @@ _ENVELOPE_BYTES = 512  # an upper bound for the size of an action without its pa
 
 
 class MemoryChain:
-    """Produces and stores the blocks of an in-process world, with their events, their receipts and the current
-    state.
-    """
+    """Produces and stores an in-process world's blocks, with their events and receipts, and the current state."""
 
     def __init__(self, genesis: Genesis, signer: Signer, sandbox: Sandbox | None, *, reporter: Reporter | None = None):
         self.genesis = genesis

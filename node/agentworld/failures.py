@@ -80,9 +80,7 @@ class Reporter:
         warn(UserWarning(message), self._registry)
 
     def _describe(self, failures: Sequence[RuleFailure]) -> str:
-        """Describe the first failure at each source line. A thousand agents may hit one line, each with a different
-        key.
-        """
+        """Describe the first failure at each source line, because a thousand agents may fail at the same one."""
         places: dict[tuple[str, ...], RuleFailure] = {}
         for failure in failures:
             place = (failure.module_id, failure.code, failure.trigger, *_LINE_NUMBER.findall(failure.detail))

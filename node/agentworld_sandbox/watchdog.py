@@ -13,8 +13,9 @@ from collections.abc import Callable
 TICK_MS = 100
 NO_DEADLINE = 2**62
 _SPARE_TICKS = 20
-"""The thread outlives the last deadline by this many ticks. A batch of speculative calls shares one ``arm``, and
-starting a thread for every block would be wasteful.
+"""The thread outlives the last deadline by this many ticks.
+
+A batch of speculative calls shares one ``arm``, and starting a thread for every block would be wasteful.
 """
 
 

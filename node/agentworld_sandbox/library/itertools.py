@@ -9,8 +9,8 @@ class chain:
         return cls.from_iterable(iterables)
 
     @staticmethod
-    def from_iterable(several):
-        for items in several:
+    def from_iterable(iterables):
+        for items in iterables:
             yield from items
 
 

@@ -151,7 +151,8 @@ def _quotient(numerator, denominator, data):
 
 def _square_root(numerator, denominator):
     """Return the correctly rounded square root of a fraction."""
-    # The integer root gets at least 56 bits. Setting its last bit if it is inexact keeps the division from rounding twice.
+    # The integer root gets at least 56 bits. Setting its last bit if it is inexact (round to odd) keeps the division
+    # from rounding twice.
     shift = max(0, (len(bin(denominator)) - len(bin(numerator))) // 2 + 58)
     scaled = numerator << 2 * shift
     root = isqrt(scaled // denominator)
