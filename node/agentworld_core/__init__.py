@@ -1,5 +1,5 @@
-"""Pure decisions of agent-world: no I/O, no clock, no randomness, no await.
+"""The sans-I/O logic of agent-world: no I/O, no clock, no randomness and no ``await``.
 
-Everything here is given the time and its input and returns what to do, so that the same code runs in the node,
-in the operator, in the verifier and in the simulator.
+Functions receive the current time and all other input as arguments, and return the actions for the caller to perform.
+The same code can therefore run in the node, the operator, the verifier and the simulator.
 """

@@ -1,8 +1,8 @@
-"""Blobs on the wire: asked for by content id, many in one question, and large ones in pieces with ids of their own.
+"""The request and response messages with which peers fetch blobs by content id.
 
-A piece is asked for by its content id within the large blob. So each answer can be checked by itself, and a wrong list
-of pieces is the fault of the peer that gave it: the pieces of other peers do not match it, and these say that they
-have none.
+One request can ask for many blobs. For a large blob, the peer instead returns the content ids of its pieces, which are
+then requested individually. Every response can thus be verified by itself. A forged list of pieces cannot get an honest
+peer blamed: that peer has no pieces with these ids, and reports them as missing.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ ANSWER_BYTES = DATA_BYTES + 32 * 1024
 
 @message(36, "get_contents")
 class GetContents:
-    """Asks for blobs by content id, or for pieces of a large one."""
+    """A request for blobs by content id, or for pieces of a large blob."""
 
     world_id: Id
-    ids: Annotated[tuple[Hash, ...], items_up_to(MAX_IDS)]  #: content ids of what is wanted
-    whole: Hash | None  #: null for blobs; for pieces the content id of their blob
+    ids: Annotated[tuple[Hash, ...], items_up_to(MAX_IDS)]  #: content ids of the requested blobs or pieces
+    whole: Hash | None  #: content id of the blob that the pieces belong to; null when requesting blobs
 
 
 @message(37, "contents")
 class Contents:
-    """The answer to GetContents: what the peer has, in the order of the question, up to 4 MiB."""
+    """The response to GetContents: up to 4 MiB of the requested data, in request order."""
 
-    #: one for each content id, empty where the peer has none; the list ends where the answer is full
+    #: one entry per content id, empty if the peer does not have it; the list ends early if the response is full
     data: Annotated[tuple[Annotated[bytes, bytes_up_to(PIECE_BYTES)], ...], items_up_to(MAX_IDS)]
-    #: content ids of the pieces of the next blob, if that has more than 1 MiB; all pieces but the last have 1 MiB
+    #: if the next requested blob exceeds 1 MiB, the content ids of its pieces; all but the last piece are 1 MiB
     pieces: Annotated[tuple[Hash, ...], items_up_to(MAX_PIECES)]
 
 
 class Pieces:
-    """The pieces of a large blob, and their content ids in order."""
+    """A large blob split into pieces: ``ids`` lists their content ids in order, and ``by_id`` holds their data."""
 
     def __init__(self, blob: bytes):
         pieces = [blob[start : start + PIECE_BYTES] for start in range(0, len(blob), PIECE_BYTES)]
@@ -53,7 +53,10 @@ class Pieces:
 
 
 def contents_of(blobs: Iterable[bytes | None]) -> Contents:
-    """Returns the answer to a question for these blobs, None for each that is not here; it takes what has room."""
+    """Build the response to a blob request. ``blobs`` has None for each blob that this node does not have.
+
+    The response ends when it is full, or at the first large blob, for which it lists the piece ids.
+    """
     found: list[bytes] = []
     size = 0
     for blob in blobs:
@@ -68,9 +71,10 @@ def contents_of(blobs: Iterable[bytes | None]) -> Contents:
 
 
 def check_contents(question: GetContents, answer: Contents) -> dict[str, bytes]:
-    """Returns what an answer holds by content id; raises a typed error when it does not fit the question.
+    """Verify a response against its request, and return the received data by content id.
 
-    This is the one place where the hashes of fetched content are checked.
+    Raises MalformedEncoding if it has more entries than requested, HashMismatch for wrong data, and NotFound if it has
+    neither data nor piece ids. This is the only place that verifies the hashes of fetched content.
     """
     if len(answer.data) + bool(answer.pieces) > len(question.ids) or (answer.pieces and question.whole is not None):
         raise MalformedEncoding("is more than was asked for", field="data")

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 else:
 
     def dataclass(cls=None, /, *, frozen=False, eq=True, kw_only=False, slots=False):
-        """Makes a dataclass, with the meaning that the standard library gives each option."""
+        """Declare a dataclass. The options have the same meaning as in the standard library."""
 
         def declare(cls):
             if not frozen or any(map(dataclasses.is_dataclass, cls.__mro__[1:])):
@@ -36,7 +36,7 @@ _T = TypeVar("_T")
 
 
 class _Late:
-    """A method in a class that is compiled when somebody looks for it, and then takes the place of this object."""
+    """A descriptor that compiles a dataclass method on first access, and then replaces itself with that method."""
 
     __slots__ = ("_name", "_options", "_owner")
 
@@ -58,11 +58,12 @@ _METHODS: dict[str, dict[str, Any]] = {
     "__repr__": {**_NOTHING, "repr": True},
     "__eq__": {**_NOTHING, "eq": True},
 }
-# What the standard library knows a frozen dataclass by.
+# The standard library recognizes a frozen dataclass by these parameters.
 _IS_FROZEN = vars(dataclasses.dataclass(frozen=True, **_NOTHING)(type("Frozen", (), {})))["__dataclass_params__"]
 
 
 def _frozen(cls: type[_T], *, eq: bool, kw_only: bool, slots: bool) -> type[_T]:
+    """Turn a class into a frozen dataclass whose ``__init__``, ``__repr__`` and ``__eq__`` are compiled lazily."""
     made: Any = dataclasses.dataclass(kw_only=kw_only, slots=slots, **_NOTHING)(cls)
     made.__dataclass_params__ = _IS_FROZEN
     made.__setattr__, made.__delattr__ = _refuse_to_set, _refuse_to_delete
@@ -72,13 +73,13 @@ def _frozen(cls: type[_T], *, eq: bool, kw_only: bool, slots: bool) -> type[_T]:
         if name == "__init__" or (name not in vars(made) and (eq or name == "__repr__")):
             setattr(made, name, _Late(made, name, options))
     if eq and vars(made).get("__hash__") is None:
-        made.__hash__ = _hash  # whole, as each class is asked for it that is a default in another one
+        made.__hash__ = _hash  # not lazy: it is looked up whenever an instance is another class's default
     return made  # type: ignore[no-any-return]
 
 
 def _compiled(cls: type[Any], name: str, options: dict[str, Any]) -> Any:
-    """Returns the method that the standard library makes for a class with the same fields."""
-    # Any text will do. Without one it would be made of the signature, for which Python 3.15 asks for this very method.
+    """Compile the method ``name`` of a dataclass, by having the standard library build a class with the same fields."""
+    # Without a docstring, dataclasses derives one from the signature. In Python 3.15 that looks up this very method.
     body: dict[str, Any] = {"__doc__": name}
     if hasattr(cls, "__post_init__"):
         body["__post_init__"] = cls.__post_init__
@@ -91,7 +92,10 @@ def _compiled(cls: type[Any], name: str, options: dict[str, Any]) -> Any:
 
 
 def _setting_slots(cls: type[Any], init: Any) -> Any:
-    """Returns the method that sets each field where it lies, in half the time: a step makes many small objects."""
+    """Return a version of ``init`` that assigns each field through its slot descriptor, which is twice as fast.
+
+    Returns ``init`` itself if a field has a default factory.
+    """
     fields = dataclasses.fields(cls)
     if any(field.default_factory is not dataclasses.MISSING for field in fields):
         return init

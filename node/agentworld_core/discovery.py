@@ -1,7 +1,7 @@
-"""What nodes say about a world for others to look up: its head, and who has which blocks.
+"""Discovery records that nodes publish about a world: its head, and which nodes provide which blocks.
 
-All of it is a hint from anybody. A head proves itself by its certificate, and who provides blocks is believed when the
-blocks are there. A proven head stays true, so a late one does no harm: the greatest height counts.
+Any peer can publish a record, so records are only hints. A head is verified by its commit certificate, and a provider
+record by fetching the blocks. A verified head never becomes false, so a stale one is harmless: the highest one wins.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from agentworld_core.ledger.genesis import check_head
 from agentworld_core.messages import Directory, WorldHeadAnnounce
 
 BLOCKS_PER_KEY = 256
-"""Consecutive heights that are provided together."""
+"""The number of consecutive heights that share one provider record."""
 
 
 def proven_height(head: WorldHeadAnnounce, directory: Callable[[int], Directory | None]) -> int:
-    """Returns the height of a head from a lookup; raises a typed error unless a quorum of its epoch committed it.
+    """Verify the commit certificate of an announced head, and return the head's height.
 
-    ``directory`` returns that of an epoch, None for an unknown one.
+    ``directory_of`` returns the membership directory of an epoch, or None if it is unknown. Raises an AgentWorldError
+    if the epoch is unknown or a quorum of it did not commit the block.
     """
     known = directory(head.directory_epoch)
     if known is None:
@@ -30,24 +31,28 @@ def proven_height(head: WorldHeadAnnounce, directory: Callable[[int], Directory 
 
 
 def key_of_block(world_id: str, height: int) -> str:
-    """Returns the key under which nodes provide the block of a height, together with its neighbours."""
+    """Return the DHT key of the provider record for the range of blocks that contains ``height``."""
     return blocks_key(world_id, height - height % BLOCKS_PER_KEY)
 
 
 def keys_of_blocks(world_id: str, first: int, last: int) -> list[str]:
-    """Returns the keys of all blocks between two heights, the newest first."""
+    """Return the DHT keys of the provider records that cover the heights ``first`` to ``last``, newest first."""
     start = first - first % BLOCKS_PER_KEY
     return [blocks_key(world_id, height) for height in reversed(range(start, last + 1, BLOCKS_PER_KEY))]
 
 
 class Repeated:
-    """What a node says again at intervals, since others forget it; remembers when it last said what."""
+    """Tracks when each discovery record was last published. Records expire, so they are republished periodically."""
 
     def __init__(self) -> None:
         self._said: dict[str, int] = {}
 
     def due(self, keys: Sequence[str], now_ms: int, *, interval_ms: int, most: int) -> list[str]:
-        """Returns up to ``most`` keys to say now: new ones, then those whose interval has passed, the oldest first."""
+        """Return up to ``limit`` of the keys to publish now, and record them as published.
+
+        New keys come first, followed by the keys published at least ``interval_ms`` ago, oldest first. Keys that are
+        not in ``keys`` are forgotten.
+        """
         self._said = {key: self._said[key] for key in keys if key in self._said}
         new = [key for key in keys if key not in self._said]
         old = [key for key, said_ms in self._said.items() if now_ms - said_ms >= interval_ms]

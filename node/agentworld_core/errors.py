@@ -1,7 +1,7 @@
-"""Base errors: each has a stable code, a message and, where one is known, a remedy.
+"""Base exceptions, each with a stable code, a message and an optional remedy.
 
-The ``code`` reappears unchanged in HTTP errors, events, metrics and conditions. ``wire`` is the coarse code of the
-request/response protocol; whether a client may retry follows from it alone.
+The ``code`` appears unchanged in HTTP errors, events, metrics and conditions. ``wire`` is the coarser code of the
+request/response protocol. It alone determines whether a client may retry.
 """
 
 from __future__ import annotations
@@ -47,10 +47,11 @@ WIRE_CODES = RETRYABLE_WIRE_CODES | {
 
 
 class AgentWorldError(Exception):
-    """Base of all errors of ours: a message with the offending field, its value and what would be right.
+    """Base class of all agent-world errors.
 
-    ``retry_after_ms`` says when the same request may succeed, where that is known; else it is 0. ``reason`` is the
-    code, or a stable word that says more where several causes share one.
+    ``field`` and ``value`` identify the invalid input, and ``remedy`` tells the user how to fix it. ``retry_after_ms``
+    is the delay after which the same request may succeed, or 0 if unknown. ``reason`` is a stable identifier that
+    distinguishes causes with the same ``code``.
     """
 
     code: ClassVar[str] = "internal"
@@ -76,21 +77,21 @@ class AgentWorldError(Exception):
         self._reason = reason
 
     def __reduce__(self) -> tuple[object, ...]:
-        # For another process. Python would call the class with the message alone, which some do not take.
+        # By default, unpickling calls the class with only the message, which some subclasses do not accept.
         return _bare, (type(self), self.args), vars(self)
 
     @property
     def reason(self) -> str:
-        """The stable word for why."""
+        """A stable identifier of the cause. It defaults to ``code``."""
         return self._reason or self.code
 
     @property
     def retryable(self) -> bool:
-        """True when the same request may succeed later without a change."""
+        """Whether the same request may succeed later."""
         return self.wire in RETRYABLE_WIRE_CODES
 
     def as_dict(self) -> dict[str, object]:
-        """The JSON form used by HTTP errors and ``--output json``: code, message, retryable and what is known."""
+        """Return the error as it appears in HTTP responses and ``--output json``. Unset attributes are omitted."""
         result: dict[str, object] = {
             "code": self.code,
             "message": self.message,
@@ -122,26 +123,26 @@ def _bare(kind: type[AgentWorldError], args: tuple[object, ...]) -> AgentWorldEr
 
 
 class InvalidField(AgentWorldError):
-    """A field holds a value that its rule does not allow."""
+    """A field has an invalid value."""
 
     code = "invalid_field"
 
 
 class MalformedEncoding(AgentWorldError):
-    """Bytes are not the one deterministic encoding of the expected message."""
+    """The bytes are not the canonical encoding of the expected message."""
 
     code = "malformed_encoding"
 
 
 class TooLarge(AgentWorldError):
-    """Something exceeds a stated limit and was refused before it cost anything."""
+    """The input exceeds a size limit, and was rejected before it was processed."""
 
     code = "too_large"
     http_status = 413
 
 
 class InvalidSignature(AgentWorldError):
-    """A signature is missing, or does not verify under the named key."""
+    """A signature is missing, or does not verify with the given key."""
 
     code = "invalid_signature"
     wire = "ERR_UNAUTHORIZED"
@@ -149,7 +150,7 @@ class InvalidSignature(AgentWorldError):
 
 
 class Unauthorized(AgentWorldError):
-    """The signer is known but may not do this."""
+    """The signer is known, but is not allowed to perform this operation."""
 
     code = "unauthorized"
     wire = "ERR_UNAUTHORIZED"
@@ -157,20 +158,20 @@ class Unauthorized(AgentWorldError):
 
 
 class KeyRevoked(Unauthorized):
-    """The key that signed has been revoked."""
+    """The signing key has been revoked."""
 
     code = "key_revoked"
 
 
 class HashMismatch(AgentWorldError):
-    """Content does not hash to the id it was given under."""
+    """The hash of the content does not match its content id."""
 
     code = "hash_mismatch"
     wire = "ERR_INVALID_HASH"
 
 
 class StateMismatch(AgentWorldError):
-    """A block, head or directory contradicts what is already known to be true."""
+    """A block, head or membership directory contradicts the state that has already been verified."""
 
     code = "state_mismatch"
     wire = "ERR_STATE_MISMATCH"
@@ -184,7 +185,7 @@ class WrongWorld(AgentWorldError):
 
 
 class NotFound(AgentWorldError):
-    """What was asked for does not exist here."""
+    """The requested item does not exist on this node."""
 
     code = "not_found"
     wire = "ERR_NOT_FOUND"
@@ -192,14 +193,14 @@ class NotFound(AgentWorldError):
 
 
 class Unsupported(AgentWorldError):
-    """The kind, method or version is not known to this node."""
+    """This node does not support the kind, method or version."""
 
     code = "unsupported"
     wire = "ERR_UNSUPPORTED"
 
 
 class NewerFormat(Unsupported):
-    """Something stored was written by a newer agent-world, which is no damage."""
+    """Stored data has the format of a newer agent-world version. The data is not damaged."""
 
     code = "newer_format"
 
@@ -220,13 +221,13 @@ class Busy(AgentWorldError):
 
 
 class Paused(Busy):
-    """Somebody holds the time of the world; send the same again for as long as this is the answer."""
+    """The world is paused; retry the same request until it is resumed."""
 
     code = "paused"
 
 
 class RateLimited(AgentWorldError):
-    """The client submits more than its rate; send the same again when the error says."""
+    """The client has exceeded its rate limit; retry after the delay given in the error."""
 
     code = "rate_limited"
     wire = "ERR_RATE_LIMITED"
@@ -234,7 +235,7 @@ class RateLimited(AgentWorldError):
 
 
 class NotAvailable(AgentWorldError):
-    """The peer or service cannot be reached now; try again later."""
+    """The peer or service is unreachable; try again later."""
 
     code = "not_available"
     wire = "ERR_NOT_AVAILABLE"
@@ -242,7 +243,7 @@ class NotAvailable(AgentWorldError):
 
 
 class TimedOut(AgentWorldError):
-    """The deadline passed before an answer came; the outcome is not known."""
+    """The request timed out, so its outcome is unknown."""
 
     code = "timed_out"
     wire = "ERR_TIMEOUT"
@@ -250,26 +251,26 @@ class TimedOut(AgentWorldError):
 
 
 class Expired(TimedOut):
-    """The action has waited here for longer than it may; submitted again it counts once."""
+    """The action waited too long on this node. It is safe to resubmit, because it executes at most once."""
 
     code = "action_expired"
 
 
 class NonceUsed(AgentWorldError):
-    """The actor has already used this nonce for another action, or it is older than the window."""
+    """The actor has already used this nonce for another action, or the nonce is older than the nonce window."""
 
     code = "nonce_used"
     http_status = 409
 
 
 class ReceiptPruned(NonceUsed):
-    """The nonce is used, possibly by this same action in a pruned block; sign it again only if it was never sent."""
+    """The nonce was used, possibly by this same action in a pruned block. Re-sign only if it was never sent."""
 
     code = "receipt_pruned"
 
 
 class ActorLimit(AgentWorldError):
-    """The actor has as many actions waiting as one actor may have."""
+    """The actor has reached the limit on pending actions."""
 
     code = "actor_limit"
     wire = "ERR_RATE_LIMITED"

@@ -1,4 +1,4 @@
-"""Content ids: BLAKE3-256 in lower-case hex."""
+"""Content ids: the BLAKE3-256 hash of some data, in lowercase hex."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ EMPTY_HASH = "0" * 64
 
 
 def content_id(data: bytes) -> str:
-    """Returns the content id of the bytes: 64 lower-case hex digits."""
+    """Return the content id of the data: its BLAKE3-256 hash as 64 lowercase hex digits."""
     return blake3(data).hexdigest()
 
 
 def digest(data: bytes) -> bytes:
-    """Returns the 32 raw bytes of the content id."""
+    """Return the BLAKE3-256 hash of the data as 32 raw bytes."""
     return blake3(data).digest()
 
 
 class ContentHasher:
-    """Computes the content id of data that comes in pieces."""
+    """Computes a content id incrementally, for data that arrives in chunks."""
 
     def __init__(self) -> None:
         self._hasher = blake3()
 
     def update(self, data: bytes) -> None:
-        """Takes the next piece."""
+        """Add the next chunk of data to the hash."""
         self._hasher.update(data)
 
     def content_id(self) -> str:
-        """Returns the content id of everything taken so far."""
+        """Return the content id of all data added so far."""
         return str(self._hasher.hexdigest())

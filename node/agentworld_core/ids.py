@@ -1,7 +1,7 @@
-"""Ids of a world, and the network names made from them.
+"""Validation of identifiers, and the network names that are derived from them.
 
-Ids of worlds, nodes, validators, keys (as resources), agents and objects are lower-case and label-like, so that they
-can stand in topics, file names, Kubernetes names and state keys without escaping.
+The ids of worlds, nodes, validators, key resources, agents and objects have the form of DNS labels. They can therefore
+be used in gossip topics, file names, Kubernetes names and state keys without escaping.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ KEY_ID_PATTERN = r"[0-9a-f]{32}"
 _ID, _HASH, _KEY_ID = (re.compile(pattern) for pattern in (ID_PATTERN, HASH_PATTERN, KEY_ID_PATTERN))
 _KIND = re.compile(r"[a-z][a-z0-9]*(\.[a-z][a-z0-9_]*){0,3}")
 
-# Truth about a text alone, at the cost of the match; ``is_id`` and the others also take what is no text.
+# Bare matchers for hot paths. Unlike ``is_id`` and the other predicates, they accept only strings.
 id_match, hash_match, key_id_match, kind_match = _ID.fullmatch, _HASH.fullmatch, _KEY_ID.fullmatch, _KIND.fullmatch
 KIND_LENGTH = 64
 
@@ -62,48 +62,48 @@ KEY_ID_LENGTH = 32
 
 
 def is_id(value: object) -> bool:
-    """True when the value is an id: 1 to 63 of ``a-z 0-9 -``, not starting or ending with ``-``."""
+    """Return whether the value is a valid id: 1 to 63 characters of ``a-z 0-9 -``, with no ``-`` at either end."""
     return isinstance(value, str) and _ID.fullmatch(value) is not None
 
 
 def check_id(value: object, *, field: str) -> str:
-    """Returns the id unchanged, or raises InvalidField that names the field and the rule."""
+    """Return the value if it is a valid id. Otherwise raise InvalidField for ``field``, explaining the syntax."""
     return _checked(value, is_id(value), field, "is not an id", ID_GRAMMAR)
 
 
 def id_like(text: str) -> str:
-    """Returns the id that resembles a name, such as ``my-rules`` for "My Rules"; empty where nothing can be in one."""
+    """Convert a name to a valid id, such as "My Rules" to ``my-rules``. Return "" if no character is usable."""
     plain = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().lower()
     return re.sub(r"[^a-z0-9]+", "-", plain).strip("-")[:63].rstrip("-")
 
 
 def is_hash(value: object) -> bool:
-    """True when the value is a content id: 64 lower-case hexadecimal digits (BLAKE3-256)."""
+    """Return whether the value is a content id: 64 lowercase hex digits (BLAKE3-256)."""
     return isinstance(value, str) and _HASH.fullmatch(value) is not None
 
 
 def check_hash(value: object, *, field: str) -> str:
-    """Returns the content id unchanged, or raises InvalidField."""
+    """Return the value if it is a content id. Otherwise raise InvalidField for ``field``."""
     return _checked(value, is_hash(value), field, "is not a content id", "use 64 lower-case hex digits")
 
 
 def is_key_id(value: object) -> bool:
-    """True when the value is a key id: 32 lower-case hexadecimal digits."""
+    """Return whether the value is a key id: 32 lowercase hex digits."""
     return isinstance(value, str) and _KEY_ID.fullmatch(value) is not None
 
 
 def check_key_id(value: object, *, field: str) -> str:
-    """Returns the key id unchanged, or raises InvalidField."""
+    """Return the value if it is a key id. Otherwise raise InvalidField for ``field``."""
     return _checked(value, is_key_id(value), field, "is not a key id", "use 32 lower-case hex digits")
 
 
 def is_kind(value: object) -> bool:
-    """True when the value is an action or event kind: up to four dotted words of ``a-z 0-9 _``."""
+    """Return whether the value is a valid action or event kind: up to four dot-separated words of ``a-z 0-9 _``."""
     return isinstance(value, str) and len(value) <= KIND_LENGTH and _KIND.fullmatch(value) is not None
 
 
 def check_kind(value: object, *, field: str) -> str:
-    """Returns the kind unchanged, or raises InvalidField."""
+    """Return the value if it is a valid action or event kind. Otherwise raise InvalidField for ``field``."""
     return _checked(value, is_kind(value), field, "is not a kind", "use dotted lower-case words such as agent.move")
 
 
@@ -137,50 +137,50 @@ TOPICS = (
 
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 PEER_PREFIX = bytes.fromhex("002408011220")
-"""What stands before the Ed25519 public key in the bytes of a peer id."""
+"""The bytes that precede the Ed25519 public key in a binary libp2p peer id."""
 
 
 def topic(world_id: str, suffix: str) -> str:
-    """Returns the gossip topic ``aw.<world>.<suffix>``; the suffix is one of TOPICS."""
+    """Return the name of the gossip topic ``aw.<world>.<suffix>``. Raises ValueError unless the suffix is in TOPICS."""
     if suffix not in TOPICS:
         raise ValueError(f"unknown topic suffix {suffix!r}")
     return f"aw.{check_id(world_id, field='world_id')}.{suffix}"
 
 
 def protocol(method: str) -> str:
-    """Returns the stream protocol id of a request method."""
+    """Return the stream protocol id on which peers serve a request method."""
     return f"{PROTOCOL_PREFIX}/{method}"
 
 
 def head_key(world_id: str) -> str:
-    """Returns the DHT key of a world's head."""
+    """Return the DHT key under which nodes publish the head (latest committed block) of a world."""
     return f"/aw/world/{check_id(world_id, field='world_id')}/head"
 
 
 def providers_key(world_id: str, content_hash: str) -> str:
-    """Returns the DHT key of the providers of a content id."""
+    """Return the DHT key for finding the nodes that provide the blob with this content id."""
     return f"/aw/world/{check_id(world_id, field='world_id')}/providers/{content_hash}"
 
 
 def blocks_key(world_id: str, height: int) -> str:
-    """Returns the DHT key of the nodes that have blocks from a height on."""
+    """Return the DHT key for finding the nodes that provide the range of blocks starting at ``height``."""
     return f"/aw/world/{check_id(world_id, field='world_id')}/blocks/{height}"
 
 
 def membership_key(world_id: str) -> str:
-    """Returns the DHT key of the list of a world's directories."""
+    """Return the DHT key for the list of a world's membership directories."""
     return f"/aw/world/{check_id(world_id, field='world_id')}/membership"
 
 
 def peer_id_of(public_key: bytes) -> str:
-    """Returns the libp2p peer id (base58 identity multihash, ``12D3Koo…``) of a 32-byte Ed25519 public key."""
+    """Return the libp2p peer id (a base58 identity multihash, ``12D3Koo…``) of a 32-byte Ed25519 public key."""
     if len(public_key) != 32:
         raise ValueError("an Ed25519 public key has 32 bytes")
     return _base58(PEER_PREFIX + public_key)
 
 
 def is_peer_id(text: str) -> bool:
-    """True for the peer id of an Ed25519 public key."""
+    """Return whether the text is the libp2p peer id of an Ed25519 public key."""
     number = 0
     for letter in text[:64]:
         number = 58 * number + _BASE58.find(letter)
@@ -188,7 +188,7 @@ def is_peer_id(text: str) -> bool:
 
 
 def check_peer_id(text: str) -> str:
-    """Returns the text; raises InvalidField unless it is the peer id of an Ed25519 public key."""
+    """Return the text if it is the libp2p peer id of an Ed25519 public key. Otherwise raise InvalidField."""
     if not is_peer_id(text):
         raise InvalidField("is not a peer id", field="peer_id", value=text, remedy="a peer id begins with 12D3Koo")
     return text

@@ -1,8 +1,11 @@
-"""Messages of the wire and of the ledger: their numbers, fields and order, which never change.
+"""The messages of the wire protocol and the ledger.
 
-New fields are appended and may be absent, numbers are never reused. Times are integer milliseconds since the Unix epoch
-(``*_ms``); heights, terms, epochs and nonces are unsigned 64-bit; content ids are 64 hex digits; keys and signatures
-are raw bytes.
+Schema numbers, fields and field order never change. New fields are appended and may be absent, and numbers are never
+reused. Times (``*_ms``) are integer milliseconds since the Unix epoch. Heights, terms, epochs and nonces are unsigned
+64-bit integers. Content ids are 64 hex digits, and keys and signatures are raw bytes.
+
+The class docstrings and the field comments are published in docs/protocol/wire-messages.md. Run
+``hack/generate-wire-docs`` after changing them.
 """
 
 from __future__ import annotations
@@ -97,7 +100,11 @@ MAX_REVOKED = 4096
 
 
 class Round(NamedTuple):
-    """One attempt to decide a height: the lease term chooses the proposer, the attempt counts its tries."""
+    """A consensus round: one attempt to decide a height.
+
+    ``term`` is the term of the sequencer lease, which determines the proposer. ``attempt`` counts the rounds within
+    that term.
+    """
 
     term: int
     attempt: int
@@ -105,23 +112,23 @@ class Round(NamedTuple):
 
 @message(1, "action", keeps_encoding=True)
 class ActionEnvelope:
-    """A signed request of one actor; ``action_id`` is the content id of all but itself and the signature."""
+    """An action that an agent has signed: its request to change the world."""
 
     world_id: Id
-    action_id: HashOrEmpty  #: content id of the action with this field and the signature empty
-    actor_id: Id  #: agent that acts
-    action_kind: Kind  #: what it does, such as agent.move
-    payload_cbor: Annotated[bytes, bytes_up_to(MAX_PAYLOAD_BYTES)]  #: data of the kind, encoded by itself
+    action_id: HashOrEmpty  #: content id of the action, computed with this field and the signature empty
+    actor_id: Id  #: agent that performs the action
+    action_kind: Kind  #: type of the action, such as agent.move
+    payload_cbor: Annotated[bytes, bytes_up_to(MAX_PAYLOAD_BYTES)]  #: arguments of the action, encoded separately
     payload_hash: Hash  #: content id of payload_cbor
-    nonce: U64  #: counts once for an agent and key
-    timestamp_ms: I64  #: when the agent signed; decides nothing
+    nonce: U64  #: can be used only once per agent and key
+    timestamp_ms: I64  #: time at which the agent signed; informational only
     signature: Signature
     public_key: PublicKey
 
 
 @message(2, "key_signature")
 class KeySignature:
-    """One of several signatures under a document."""
+    """One signature of a document that several keys sign."""
 
     key_id: KeyId
     signature: Signature
@@ -129,70 +136,75 @@ class KeySignature:
 
 @message(3, "key")
 class KeyEntry:
-    """A public key that a directory trusts, with the generation of the MembershipKey that it comes from."""
+    """A public key that a membership directory trusts."""
 
-    key_id: KeyId  #: first 16 bytes of the BLAKE3 of public_key
+    key_id: KeyId  #: first 16 bytes of the BLAKE3 hash of public_key
     public_key: PublicKey
-    generation: U64  #: number of the key among those of its MembershipKey
+    generation: U64  #: generation of the key within its MembershipKey
 
 
 @message(4, "member")
 class Member:
-    """One member of a world: who it is on the network, which keys sign for it, and with what weight it votes."""
+    """A validator in a membership directory, with its network identity, signing keys and voting weight."""
 
     member_id: Id
     peer_id: ShortText  #: libp2p identity of its node
-    keys: Annotated[tuple[KeyEntry, ...], items_up_to(MAX_MEMBER_KEYS)]  #: keys that may sign for it
-    weight: U64  #: share of the votes
-    roles: Annotated[tuple[ShortText, ...], items_up_to(16)]  #: what its node is started for; every member votes
+    keys: Annotated[tuple[KeyEntry, ...], items_up_to(MAX_MEMBER_KEYS)]  #: keys that may sign for the member
+    weight: U64  #: voting weight
+    #: roles of its node; a member votes regardless of its roles
+    roles: Annotated[tuple[ShortText, ...], items_up_to(16)]
 
 
 @message(5, "revoked_key")
 class RevokedKey:
-    """A key that no longer counts, with the unsigned id of the statement that says so."""
+    """An entry of a membership directory that records the revocation of a key."""
 
-    key_id: KeyId  #: the key
+    key_id: KeyId  #: revoked key
     statement: Hash  #: content id of the revocation without its signatures
 
 
 @message(6, "directory")
 class Directory:
-    """One epoch of membership, signed by the governance of its predecessor (and its own, where that changed)."""
+    """The membership directory of one epoch: the validators and the governance keys of a world.
+
+    The governance keys of the previous epoch sign it. If it changes the governance keys or the threshold, its own
+    governance keys sign it too.
+    """
 
     world_id: Id
-    epoch: U64  #: number of the directory; the genesis has 1
-    previous_hash: HashOrEmpty  #: hash of the epoch before, empty in epoch 1
+    epoch: U64  #: sequence number of the directory; 1 in the genesis
+    previous_hash: HashOrEmpty  #: hash of the previous epoch's directory; empty in epoch 1
     members: Annotated[tuple[Member, ...], items_up_to(MAX_MEMBERS)]
-    fault_model: ShortText  #: Byzantine or Crash: how large a quorum is
+    fault_model: ShortText  #: Byzantine or Crash; determines the size of a quorum
     governance: Annotated[tuple[KeyEntry, ...], items_up_to(64)]  #: keys that may sign directories and revocations
-    governance_threshold: U64  #: how many of them must sign
-    #: keys that never count again, sorted by key id
+    governance_threshold: U64  #: number of governance keys that must sign
+    #: permanently revoked keys, sorted by key id
     revoked: Annotated[tuple[RevokedKey, ...], items_up_to(MAX_REVOKED)]
-    #: blocks from the one that carries this directory to the first that it governs. With 0 it governs this very block,
-    #: so that others can go on with a world whose validators have lost their keys
+    #: number of blocks from the block that carries this directory to the first block that it governs. With 0 it governs
+    #: the carrying block itself, so that new validators can continue a world whose validators have lost their keys
     activation_delay: U64
     issued_at_ms: I64
-    expires_at_ms: I64 | None  #: latest time of a block that may carry it
-    reason: ShortText | None  #: for people
+    expires_at_ms: I64 | None  #: no block with this timestamp or a later one may carry the directory
+    reason: ShortText | None  #: human-readable reason for the change
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
-    #: number of the rules that the world goes on by after the first block that it governs; 0: by those it has
+    #: protocol version that applies after the first block that this directory governs; 0 keeps the current version
     rules: Annotated[U64, APPENDED] = 0
 
 
 @message(7, "revocation")
 class Revocation:
-    """A statement of the governance keys that a key must never count again; it proves itself and cannot be undone."""
+    """A statement, signed by the governance keys, that permanently revokes a key. It is valid from any sender."""
 
     world_id: Id
-    key_id: KeyId  #: key that is revoked
-    reason: ShortText  #: for people
+    key_id: KeyId  #: key to revoke
+    reason: ShortText  #: human-readable reason
     revoked_at_ms: I64
-    requester_id: Id  #: MembershipKey that asked for it
+    requester_id: Id  #: MembershipKey that requested the revocation
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
 
 
 def directory_or_revocation(data: bytes, *, limit: int) -> Directory | Revocation:
-    """Returns the one of the two documents of governance that the bytes encode; the errors of ``decode``."""
+    """Decode a governance document, which is either a directory or a revocation. Raises the errors of ``decode``."""
     if schema_table().get(schema_number(data) or 0) is Revocation:
         return decode(Revocation, data, limit=limit)
     return decode(Directory, data, limit=limit)
@@ -200,14 +212,14 @@ def directory_or_revocation(data: bytes, *, limit: int) -> Directory | Revocatio
 
 @message(8, "parameters")
 class Parameters:
-    """The rules of a world that all nodes must share; fixed by the genesis document."""
+    """The settings on which all nodes of a world must agree. The genesis fixes them."""
 
-    block_interval_ms: U64  #: shortest time between two blocks
-    max_batch_actions: U64  #: most actions of a block
-    max_batch_bytes: U64  #: most bytes of its encoded actions
-    journal_events_per_segment: U64  #: events of a full journal segment
-    snapshot_interval: U64  #: every so many blocks there is a snapshot
-    leaseless: bool  #: the members propose round-robin, without a writer lease
+    block_interval_ms: U64  #: minimum time between two blocks
+    max_batch_actions: U64  #: maximum number of actions in a block
+    max_batch_bytes: U64  #: maximum size of a block's encoded actions
+    journal_events_per_segment: U64  #: number of events in a full journal segment
+    snapshot_interval: U64  #: number of blocks between snapshots
+    leaseless: bool  #: if true, the members propose round-robin and there is no sequencer lease
     #: [protocol version](upgrading.md#protocol-versions), which defines the result of every action
     rules: Annotated[U64, APPENDED] = 0
     #: time from one [beat](modules.md#time) to the next; 0 for a world without beats
@@ -218,24 +230,27 @@ class Parameters:
 
 @message(9, "genesis")
 class Genesis:
-    """Where a world begins: parameters, first directory, first modules; its content id is the parent of block 1."""
+    """The first document of a world: its parameters, first directory and initial modules.
+
+    Its content id is the parent hash of block 1.
+    """
 
     world_id: Id
     created_at_ms: I64
     parameters: Parameters
-    directory: Directory  #: epoch 1
+    directory: Directory  #: directory of epoch 1
     signatures: Annotated[tuple[KeySignature, ...], items_up_to(64)]
-    #: modules in force from block 1 on, sorted by module id; behind them the [state](wire.md#genesis) to begin with
+    #: modules that are active from block 1, sorted by module id, followed by the [initial state](wire.md#genesis)
     modules: Annotated[tuple[GenesisModule, ...], items_up_to(MAX_GENESIS_MODULES)] = ()
 
 
 @message(10, "batch", keeps_encoding=True)
 class ActionBatch:
-    """The ordered input of one block; ``batch_id`` is the content id of the ordered ids of its signed actions."""
+    """The ordered list of actions that one block executes."""
 
     world_id: Id
-    batch_id: Hash  #: content id of the list of its actions' content ids
-    actions: Annotated[tuple[ActionEnvelope, ...], items_up_to(MAX_ACTIONS_PER_BATCH)]  #: in the order of execution
+    batch_id: Hash  #: content id of the ordered list of the signed actions' content ids
+    actions: Annotated[tuple[ActionEnvelope, ...], items_up_to(MAX_ACTIONS_PER_BATCH)]  #: in execution order
     proposer_id: Id
     timestamp_ms: I64
     signature: Signature
@@ -247,74 +262,74 @@ class ActionBatch:
 
 @message(11, "journal_segment_ref")
 class JournalSegmentRef:
-    """Consecutive events of one block, stored as one blob; both ids are inclusive."""
+    """A reference to a blob that holds consecutive events of one block."""
 
-    from_event_id: U64  #: first event
-    to_event_id: U64  #: last event
+    from_event_id: U64  #: id of the first event
+    to_event_id: U64  #: id of the last event (inclusive)
     content_hash: Hash  #: content id of the events message
-    size_bytes: U64  #: length of its encoding
+    size_bytes: U64  #: size of the encoded events message
 
 
 @message(12, "directory_change")
 class DirectoryChange:
-    """A block's statement that a directory epoch governs from a later height on."""
+    """A block's announcement that a new membership directory becomes active at a given height."""
 
     epoch: U64  #: epoch of the directory in the batch
-    directory_hash: Hash  #: its hash
-    effective_height: U64  #: first height that it governs
+    directory_hash: Hash  #: hash of that directory
+    effective_height: U64  #: first height that the directory governs
 
 
 @message(13, "block", keeps_encoding=True)
 class WorldBlock:
-    """One step of a world: what went in, what came out, under which round and directory."""
+    """A block header: the hashes of a batch and of its results, with the consensus round and the directory."""
 
     world_id: Id
     height: U64
-    prev_block_hash: Hash  #: hash of the parent; of the genesis for block 1
+    prev_block_hash: Hash  #: hash of the parent block, or of the genesis for block 1
     action_root: Hash  #: content id of the signed batch
-    event_root: Hash  #: content id of one events message of all its events
+    event_root: Hash  #: content id of a single events message with all events of the block
     state_root: Hash  #: root of the state tree after the block
     journal_ref: Hash  #: content id of the journal message
     snapshot_ref: Hash | None  #: content id of the snapshot_manifest, at snapshot heights
     receipts_root: Hash  #: content id of the receipts message
     proposer_id: Id
-    timestamp_ms: I64  #: time of the block, never below that of its parent
+    timestamp_ms: I64  #: time of the block; never earlier than that of its parent
     signature: Signature
     term: U64
     attempt: U64
     directory_epoch: U64
-    directory_hash: Hash  #: hash of the directory in force
-    prev_state_root: Hash  #: state_root of the parent
-    segments: Annotated[tuple[JournalSegmentRef, ...], items_up_to(4096)]  #: the journal, in order
-    tick: U64  #: counts executed steps; `time` for modules
+    directory_hash: Hash  #: hash of the active directory
+    prev_state_root: Hash  #: state_root of the parent block
+    segments: Annotated[tuple[JournalSegmentRef, ...], items_up_to(4096)]  #: segments of the block's journal, in order
+    tick: U64  #: number of executed steps; modules see it as `time`
     directory_change: DirectoryChange | None  #: set when the batch carries a directory
     key_id: KeyId
 
 
 @message(14, "event")
 class WorldEvent:
-    """One change of the world, caused by an action or by the step itself."""
+    """A change to the world, caused by an action or by the execution of the block itself."""
 
-    event_id: U64  #: counts all events of the world
-    tick: U64  #: that of its block
-    caused_by: HashOrEmpty  #: id of the action, empty for the step itself
+    event_id: U64  #: sequence number among all events of the world
+    tick: U64  #: tick of the event's block
+    caused_by: HashOrEmpty  #: id of the action; empty if the block itself caused the event
     kind: Kind
     payload: Value  #: see [events](events.md#events)
 
 
 @message(15, "receipt")
 class Receipt:
-    """What became of one committed action; ``ok`` false means it was executed and refused, with code and message."""
+    """The result of a committed action. An action that the world refused has a receipt too."""
 
     action_id: Hash
     height: U64
-    position: U64  #: place of the action in the batch, from 0
-    ok: bool  #: false when the world refused the action
-    code: ShortText  #: [refusal code](events.md#refusals), empty when ok
-    message: LongText  #: the reason in words
-    first_event_id: U64  #: first event that the action caused
-    event_count: U64  #: how many it caused
-    results: Annotated[Value, APPENDED] = None  #: map of what modules answered, by module id; null when none did
+    position: U64  #: zero-based index of the action in the batch
+    ok: bool  #: false if the world refused the action
+    code: ShortText  #: [refusal code](events.md#refusals); empty if ok
+    message: LongText  #: human-readable reason for the refusal
+    first_event_id: U64  #: id of the first event that the action caused
+    event_count: U64  #: number of events that the action caused
+    results: Annotated[Value, APPENDED] = None  #: map from module id to the module's result; null if there is none
 
 
 @message(16, "events")
@@ -328,37 +343,37 @@ class EventSegment:
 class ReceiptList:
     """All receipts of a block in batch order; its content id is the block's ``receipts_root``."""
 
-    receipts: tuple[Receipt, ...]  #: in the order of the batch
+    receipts: tuple[Receipt, ...]  #: in batch order
 
 
 @message(18, "state_chunk_ref")
 class StateChunkRef:
-    """A leaf of the state tree: its first key, content id and size."""
+    """A reference to a leaf of the state tree: its first key, content id and size."""
 
     first_key: Annotated[bytes, bytes_up_to(256)]  #: lowest key in the chunk
     content_hash: Hash  #: content id of the state_chunk
-    size_bytes: U64  #: length of its encoding
+    size_bytes: U64  #: size of the encoded state_chunk
 
 
 @message(19, "snapshot_manifest")
 class SnapshotManifest:
-    """The leaves of the state tree at a height (its ``epoch``), enough to rebuild the state root."""
+    """The leaves of the state tree at one height, from which the state root can be recomputed."""
 
     world_id: Id
     epoch: U64  #: height of the snapshot
-    chunks: tuple[StateChunkRef, ...]  #: in the order of their keys
+    chunks: tuple[StateChunkRef, ...]  #: in key order
     state_root: Hash
 
 
 @message(20, "proposal")
 class Proposal:
-    """A proposer's signed word for a block in a round, with the earlier round that had a quorum for it, if any."""
+    """A proposer's signed proposal of a block for a consensus round."""
 
     world_id: Id
     height: U64
     term: U64
     attempt: U64
-    valid_term: U64 | None  #: term of the earlier round in which a quorum prevoted this block, if any
+    valid_term: U64 | None  #: term of the earlier round in which a quorum prevoted for this block, if any
     valid_attempt: U64 | None  #: attempt of that round
     block_hash: Hash
     directory_epoch: U64
@@ -369,7 +384,7 @@ class Proposal:
 
 @message(21, "proposal_body")
 class ProposalBody:
-    """A proposal together with the block and batch that it names."""
+    """A proposal together with the block and the batch that it refers to."""
 
     proposal: Proposal
     block: WorldBlock
@@ -378,17 +393,14 @@ class ProposalBody:
 
 @message(22, "vote")
 class Vote:
-    """A validator's signed prevote (``phase`` 1) or precommit (2).
-
-    ``block_hash`` null is a vote against deciding in this round.
-    """
+    """A validator's signed prevote or precommit, for a block or for no block (a nil vote)."""
 
     world_id: Id
     height: U64
     term: U64
     attempt: U64
     phase: U64  #: 1 prevote, 2 precommit
-    block_hash: Hash | None  #: null: no block in this round
+    block_hash: Hash | None  #: null for a nil vote: decide no block in this round
     directory_epoch: U64
     validator_id: Id  #: member that votes
     key_id: KeyId
@@ -397,16 +409,16 @@ class Vote:
 
 @message(23, "certificate_vote")
 class CertificateVote:
-    """One precommit inside a certificate; the voted values are those of the certificate."""
+    """One precommit in a certificate. The other fields of the vote are taken from the certificate."""
 
     validator_id: Id  #: member that precommitted
     key_id: KeyId
-    signature: Signature  #: of its whole vote with phase 2
+    signature: Signature  #: signature of the complete vote, with phase 2
 
 
 @message(24, "certificate")
 class CommitCertificate:
-    """Proof that a quorum of a directory epoch precommitted a block; anyone can check it offline."""
+    """Proof that a quorum of an epoch's validators precommitted a block. It can be verified offline."""
 
     world_id: Id
     height: U64
@@ -414,13 +426,13 @@ class CommitCertificate:
     attempt: U64
     block_hash: Hash
     directory_epoch: U64
-    #: precommits that reach the quorum, in any order
+    #: precommits whose weights reach the quorum, in any order
     votes: Annotated[tuple[CertificateVote, ...], items_up_to(MAX_MEMBERS)]
 
 
 @message(25, "head")
 class WorldHeadAnnounce:
-    """A node's signed word on the newest committed block it has, with the certificate that proves it."""
+    """A node's signed announcement of its latest committed block, with the commit certificate as proof."""
 
     world_id: Id
     height: U64
@@ -437,7 +449,7 @@ class WorldHeadAnnounce:
 
 @message(26, "block_bundle")
 class BlockBundle:
-    """All that is needed to verify and re-execute one height."""
+    """A block with its batch and certificate, which suffice to verify and re-execute one height."""
 
     block: WorldBlock
     batch: ActionBatch
@@ -446,26 +458,29 @@ class BlockBundle:
 
 @message(27, "get_blocks")
 class GetBlocks:
-    """Asks for up to ``limit`` consecutive bundles from a height on."""
+    """A request for up to `limit` consecutive block bundles."""
 
     world_id: Id
-    from_height: U64  #: first height wanted
-    limit: U64  #: most blocks wanted
+    from_height: U64  #: first requested height
+    limit: U64  #: maximum number of blocks
 
 
 @message(28, "blocks")
 class Blocks:
-    """The answer to GetBlocks, in order of height; empty when there is none."""
+    """The response to GetBlocks, in order of height. It is empty if the peer has none of the blocks."""
 
     bundles: Annotated[tuple[BlockBundle, ...], items_up_to(1024)]  #: consecutive heights
 
 
 @message(29, "equivocation")
 class Equivocation:
-    """Two votes, or two proposals, of one validator that contradict each other; anyone can check it."""
+    """Evidence of double signing: two conflicting votes, or two conflicting proposals, of one validator.
 
-    first: Vote | Proposal  #: one signed message
-    second: Vote | Proposal  #: another for the same place, by the same member
+    It can be verified by any node or client.
+    """
+
+    first: Vote | Proposal  #: a signed message
+    second: Vote | Proposal  #: a conflicting message of the same member, for the same height, round and phase
 
 
 @message(30, "revocations")
@@ -483,33 +498,36 @@ class Actions:
     actions: Annotated[tuple[ActionEnvelope, ...], items_up_to(MAX_ACTIONS_PER_BATCH)]
 
 
-# Module entry of a genesis document, code included.
+# Modules in the genesis.
 #
-# The code is in the document itself and nowhere else, so a node with the genesis can execute the world from block 1 on,
-# and the hash of the genesis stands for manifests and code alike.
+# The genesis embeds the code of its modules. A node therefore needs only the genesis to execute the world from block 1,
+# and the genesis hash covers both the manifests and the code.
 
 MAX_GENESIS_MODULES = 64
 MAX_MANIFEST_BYTES = 8 * 1024
 MAX_GENESIS_MODULE_BYTES = 896 * 1024
-"""Of all modules together, code and manifests: the document must fit a ConfigMap (1 MiB) with its directory."""
+"""The limit for the code and manifests of all modules together.
+
+The genesis, including its directory, must fit in a ConfigMap (1 MiB).
+"""
 
 
 @message(32, "genesis_module")
 class GenesisModule:
-    """A module that is active from block 1 on: its manifest, an encoded document, and its WebAssembly code."""
+    """A module that is active from block 1: its encoded manifest and its WebAssembly code."""
 
-    #: its [manifest](modules.md#manifest), encoded as data
+    #: the module's [manifest](modules.md#manifest), encoded as schemaless data
     manifest_cbor: Annotated[bytes, bytes_up_to(MAX_MANIFEST_BYTES)]
-    code: Annotated[bytes, bytes_up_to(MAX_GENESIS_MODULE_BYTES)]  #: its WebAssembly
+    code: Annotated[bytes, bytes_up_to(MAX_GENESIS_MODULE_BYTES)]  #: WebAssembly binary
 
 
 def genesis_module(manifest: Mapping[str, Value], code: bytes) -> GenesisModule:
-    """Returns the message of a manifest and the code that it names; ``world.modules.genesis_modules`` checks them."""
+    """Build a genesis entry from a module's manifest and code, without checking that they match."""
     return GenesisModule(encode_value(dict(manifest)), code)
 
 
 def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
-    """Returns the manifest as the document that it is; raises InvalidField when it is none."""
+    """Decode the manifest of a genesis module. Raises InvalidField for ``field`` if it is not an encoded map."""
     try:
         found = decode_value(module.manifest_cbor, limit=MAX_MANIFEST_BYTES)
     except MalformedEncoding as error:
@@ -519,24 +537,25 @@ def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
     return found
 
 
-# State to begin with, in a genesis document.
+# Initial state in the genesis.
 #
-# It lies in pieces behind the modules. Versions that do not know it can read such a document, and say that the rules of
-# the world are newer; a field of its own would be damage to them.
+# The state is split into pieces, which follow the modules as pseudo-modules. Releases without this feature can thus
+# still decode the genesis, and report that the world needs a newer protocol version. They would report a new field as
+# corruption.
 
 GENESIS_LIMIT = 16 * 1024 * 1024
-"""Bytes of a genesis document. Without a state it has less than 1 MiB."""
+"""The maximum size of a genesis in bytes. Without an initial state, a genesis is smaller than 1 MiB."""
 
 _PIECE = encode_value({"module_id": "first-state", "version": "0"})
 
 
 def pieces_of(state: bytes) -> tuple[GenesisModule, ...]:
-    """Returns the entries of a genesis that carry a state."""
+    """Split an encoded initial state into the pseudo-modules that carry it in a genesis."""
     size = MAX_GENESIS_MODULE_BYTES
     return tuple([GenesisModule(_PIECE, state[start : start + size]) for start in range(0, len(state), size)])
 
 
 def split_modules(entries: Sequence[GenesisModule]) -> tuple[tuple[GenesisModule, ...], bytes]:
-    """Returns the modules among the entries of a genesis, and the state that the others carry: empty without one."""
+    """Separate the entries of a genesis into the real modules and the encoded initial state (empty if none)."""
     modules = tuple([item for item in entries if item.manifest_cbor != _PIECE])
     return modules, b"".join([item.code for item in entries if item.manifest_cbor == _PIECE])

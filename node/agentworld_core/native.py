@@ -1,6 +1,7 @@
 """Interface to the optional Rust extension, which speeds up the codec, signatures, the state tree and module calls.
 
-The extension never refuses an input. If it returns None or False, the Python code decides, and raises the error.
+The extension is only a fast path, and never rejects an input. If it is missing or cannot handle an input, these
+functions return None or False. The caller then falls back to the Python implementation, which raises any error.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ try:
     import agentworld_native as _installed
 except ModuleNotFoundError:
     _installed, _failure = None, "is missing"
-except ImportError as error:  # of an installation for another system
+except ImportError as error:  # for example, built for another platform
     _installed, _failure = None, f"cannot be loaded ({error})"
 else:
     _failure = "is of another version than agent-world"
 
+# The version of the interface between this module and the extension. Both sides must have the same number.
 INTERFACE = 7
 _ACTION = 1
 
@@ -31,34 +33,34 @@ class TreeNode(Protocol):
         ...
 
     def page(self, start: bytes, end: bytes, reverse: bool, room: int) -> tuple[bytes, int] | None:
-        """Return the page that answers a module's scan, and its number of entries; None if a key is not text."""
+        """Return the encoded result page of a module's scan and its number of entries, or None if a key is not text."""
         ...
 
 
 class ReadSet(Protocol):
-    """The reads and scans of a speculative call, with the answers that it got."""
+    """The state reads and scans of a speculative module call, with their results."""
 
     def reads_match(self, root: TreeNode) -> bool:
-        """Return whether each read gets the same answer from this tree."""
+        """Return whether every recorded read has the same result in the tree ``root``."""
         ...
 
     def scans_match(self, root: TreeNode) -> bool:
-        """Return whether each scan gets the same answer from this tree."""
+        """Return whether every recorded scan has the same result in the tree ``root``."""
         ...
 
 
 def usable(installed: Any) -> Any:
-    """Returns the package if it is one for this version of the code, None otherwise."""
+    """Return the imported extension module if its interface version matches ours, otherwise None."""
     return installed if getattr(installed, "INTERFACE", None) == INTERFACE else None
 
 
 library = usable(_installed)
 why_unused = _failure if library is None else ""
-"""What is wrong with the package, empty where it is used."""
+"""The reason why the extension is not used, or an empty string if it is."""
 
 
 def read_message(cls: type[Any], data: bytes) -> Any:
-    """Returns the message whose one encoding is ``data``, None for what Python must judge."""
+    """Decode a canonically encoded message in Rust. Return None if the caller must fall back to Python."""
     if library is None:
         return None
     codec = _codec_of(cls)
@@ -66,7 +68,7 @@ def read_message(cls: type[Any], data: bytes) -> Any:
 
 
 def write_message(message: Any, fields: Mapping[str, Any] | None = None) -> bytes | None:
-    """Returns the one encoding of a message, with these fields instead of its own; None for what Python must judge."""
+    """Encode a message in Rust, with ``fields`` overriding its own. Return None if the caller must fall back."""
     codec = None if library is None else _codec_of(type(message))
     if codec is None:
         return None
@@ -76,21 +78,22 @@ def write_message(message: Any, fields: Mapping[str, Any] | None = None) -> byte
 
 
 def read_value(data: bytes) -> tuple[Any] | None:
-    """Returns the data without a schema whose one encoding is ``data``, None for what Python must judge."""
+    """Decode schemaless data in Rust, and return it in a 1-tuple. Return None if the caller must fall back."""
     found: tuple[Any] | None = None if library is None else library.read_value(data)
     return found
 
 
 def write_value(value: object, depth: int) -> bytes | None:
-    """Returns the one encoding of data without a schema, None for what Python must judge."""
+    """Encode schemaless data in Rust, starting at nesting level ``depth``. Return None if the caller must fall back."""
     written: bytes | None = None if library is None else library.write_value(value, depth)
     return written
 
 
 def accept_actions(encodings: Sequence[bytes], world_id: str, most_nonce: int) -> list[bool]:
-    """Says of each encoded action whether it is right and signed, all without the interpreter's lock.
+    """Validate encoded actions and verify their signatures in Rust, without holding the GIL.
 
-    False is for Python to judge. The encodings must be those of messages that the codec has accepted.
+    Returns True for each valid action. False means that the caller must check the action in Python. The codec must
+    already have accepted the encodings.
     """
     if library is None:
         return [False] * len(encodings)
@@ -99,21 +102,22 @@ def accept_actions(encodings: Sequence[bytes], world_id: str, most_nonce: int) -
 
 
 def use_wasmtime(version: str, sizes: Sequence[int], address_of: Callable[[str], int]) -> int | None:
-    """Lets modules be called by the functions of this wasmtime, and returns the address of what they are to import.
+    """Bind the extension to the loaded wasmtime library, so that it can call modules directly.
 
-    None is for a version that the package does not know. ``sizes`` are those of the structures of an instance, an
-    export and a value.
+    ``address_of`` resolves the name of a C function in that library. ``sizes`` are the sizes of its C structures for an
+    instance, an export and a value. Returns the address of the host function that modules must import, or None if the
+    extension is missing or does not support this wasmtime version.
     """
     answer: int | None = None if library is None else library.use_wasmtime(version, sizes, address_of)
     return answer
 
 
 def call_module(engine: int, linked: int, call: object, ticks: int) -> tuple[bytes | None, int]:
-    """Returns the output of a call and the fuel that it used.
+    """Call a WebAssembly module from Rust, and return its output and the fuel that it used.
 
-    For what Python must judge, it returns None and how many ticks Python's own call may take: none where the time of
-    the call is over. What a read of the world raises is raised. The engine and the linked module are given by their
-    addresses.
+    ``engine`` and ``linked`` are the addresses of the wasmtime engine and the linked module. ``ticks`` is the time
+    limit. If the caller must repeat the call in Python, the result is None and the number of ticks that the repetition
+    may take, which is 0 if the time is up. An exception raised by a state read propagates.
     """
     if library is None:
         return None, ticks
@@ -132,11 +136,13 @@ def call_in_a_row(
     state: bytes,
     inputs: Sequence[tuple[bytes, bytes]],
 ) -> list[tuple[bytes, bytes, int, ReadSet | None]]:
-    """Makes calls one after the other, each on the state and the rows that those before it leave.
+    """Run a speculative batch of module calls in Rust, each on the state and rows left by the previous call.
 
-    An input is what comes before the state and what comes behind it; the keys of the module's rows begin with ``rows``.
-    Of each call up to the first that Python must judge it returns the state that it was given, its output, the fuel
-    that it used, and its reads and scans. These are answered from the tree ``root``. Without it, no call can read.
+    Each input is a pair of the bytes before and after the module's state. ``rows`` is the key prefix of the module's
+    rows. Reads are served from the state tree ``root``; if that is None, calls cannot read.
+
+    Returns the input state, output, fuel usage and read set of each call. The list ends before the first call that must
+    be run in Python.
     """
     if library is None:
         return []
@@ -148,14 +154,17 @@ _codecs: dict[type[Any], Any] = {}
 
 
 def _codec_of(cls: type[Any]) -> Any:
-    """Returns what reads and writes messages of a class, None where Python must; made when it is asked for first."""
+    """Return the cached Rust codec of a message class, or None if only Python can handle the class."""
     if cls not in _codecs:
         _codecs[cls] = _new_codec(cls)
     return _codecs[cls]
 
 
 def _new_codec(cls: type[Any]) -> Any:
-    """Returns None for a class without slots, or with a rule that the package does not know."""
+    """Create the Rust codec of a message class.
+
+    Returns None if the class has ``__post_init__``, has no slots, or has a rule that the extension does not know.
+    """
     if hasattr(cls, "__post_init__") or "__slots__" not in vars(cls):
         return None
     plan = plan_of(cls)
@@ -166,14 +175,17 @@ def _new_codec(cls: type[Any]) -> Any:
             [(getattr(cls, name), _with_codecs(codec.form)) for name, codec in plan.fields],
             plan.appended,
             getattr(cls, "_encoding", None),
-            getattr(cls, "_content_id") if plan.number == _ACTION else None,  # noqa: B009 - the others are not asked
+            getattr(cls, "_content_id") if plan.number == _ACTION else None,  # noqa: B009 - only for actions
         )
     except ValueError:
         return None
 
 
 def _with_codecs(form: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Returns the form of a field with a codec in the place of each message class."""
+    """Return a field description with each message class replaced by its Rust codec.
+
+    Raises ValueError if one of the classes has none.
+    """
     name, *rest = form
     if name == "message":
         codecs = [_codec_of(cls) for cls in rest[0]]

@@ -1,8 +1,8 @@
-r"""Keys and signatures: Ed25519 private keys, and signatures separated by world and message type.
+r"""Ed25519 keys, and message signatures with domain separation.
 
-Signed bytes are ``b"agentworld/v1/" + schema name + b"/" + world id + b"\0" + encoding with the signature empty``, so
-that a signature can never be taken for one of another world or another message. Keys are Ed25519; the key id is the
-first 16 bytes of BLAKE3 of the public key, in hex.
+A signature covers ``b"agentworld/v1/" + schema name + b"/" + world id + b"\0" + encoding``, where the encoding is that
+of the message with its signature empty. A signature is therefore never valid for another world or message type. A key
+id is the first 16 bytes of the BLAKE3 hash of the public key, in hex.
 """
 
 from __future__ import annotations
@@ -49,24 +49,24 @@ _DOMAIN = b"agentworld/v1/"
 
 
 class Signer(Protocol):
-    """Signs bytes with one key whose id and public half are known."""
+    """The interface of a private key that can sign bytes, with its key id and public key."""
 
     key_id: str
     public_key: bytes
 
     def sign(self, data: bytes) -> bytes:
-        """Returns the 64-byte signature of the data."""
+        """Return the 64-byte Ed25519 signature of the data."""
         ...
 
 
 @functools.lru_cache(maxsize=16_384)
 def key_id_of(public_key: bytes) -> str:
-    """Returns the key id of a 32-byte public key: 32 hex digits."""
+    """Return the key id (32 hex digits) of a 32-byte public key."""
     return digest(public_key)[:16].hex()
 
 
 class Ed25519Signer:
-    """Signs with an Ed25519 private key given as its 32-byte seed."""
+    """A signer that holds an Ed25519 private key in memory, created from its 32-byte seed."""
 
     def __init__(self, seed: bytes):
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
@@ -75,11 +75,11 @@ class Ed25519Signer:
         self.key_id = key_id_of(self.public_key)
 
     def sign(self, data: bytes) -> bytes:
-        """Returns the 64-byte signature of the data."""
+        """Return the 64-byte Ed25519 signature of the data."""
         return bytes(self._key.sign(data))
 
     def pem(self) -> bytes:
-        """Returns the private key as unencrypted PKCS#8 PEM, the form of key files and Secrets."""
+        """Return the private key as unencrypted PKCS#8 PEM, the format of key files and Secrets."""
         return self._key.private_bytes(
             serialization.Encoding.PEM,
             serialization.PrivateFormat.PKCS8,
@@ -88,24 +88,27 @@ class Ed25519Signer:
 
     @staticmethod
     def from_pem(data: bytes, *, field: str = "private key", file: str = "FILE") -> Ed25519Signer:
-        """Returns the signer of a private key in PEM, or in another form that ``read_private_key`` takes."""
+        """Load a signer from a private key in PEM, or in any other format that ``read_private_key`` accepts."""
         return Ed25519Signer(read_private_key(data, field=field, file=file))
 
     def __repr__(self) -> str:
         return f"Ed25519Signer({self.key_id})"
 
     def __reduce__(self) -> tuple[type[Ed25519Signer], tuple[bytes]]:
-        return Ed25519Signer, (self.seed,)  # the key of the library cannot be copied
+        return Ed25519Signer, (self.seed,)  # the key object of ``cryptography`` cannot be pickled
 
 
 def signed_bytes(message: Any) -> bytes:
-    """Returns the bytes that a signature of the message covers; the message has ``world_id`` and ``signature(s)``."""
+    """Return the bytes that a signature of the message covers: a domain prefix and the unsigned encoding.
+
+    The message must have a ``world_id`` field, and a ``signature`` or ``signatures`` field.
+    """
     domain = f"{message.SCHEMA_NAME}/{message.world_id}".encode()
     return _DOMAIN + domain + b"\0" + encode_with(message, _no_signature(message))
 
 
 def unsigned(message: _T) -> _T:
-    """Returns the message with its signature, or all of its signatures, empty."""
+    """Return a copy of the message with its ``signature`` or ``signatures`` field empty."""
     return dataclasses.replace(message, **_no_signature(message))  # type: ignore[type-var]
 
 
@@ -114,24 +117,30 @@ def _no_signature(message: Any) -> dict[str, Any]:
 
 
 def unsigned_id(message: Any) -> str:
-    """Returns the content id of the message without its signatures: the same with any signatures."""
+    """Return the content id of the message without its signatures, which stays the same as signatures are added."""
     return content_id(encode_with(message, _no_signature(message)))
 
 
 def sign(message: _T, signer: Signer) -> _T:
-    """Returns the message signed; where it names its ``key_id`` or ``public_key``, these are set before signing."""
+    """Return a signed copy of a message that has a single ``signature`` field.
+
+    If the message has a ``key_id`` or ``public_key`` field, it is set to the signer's value before signing.
+    """
     changes: dict[str, Any] = {}
     if hasattr(message, "key_id"):
         changes["key_id"] = signer.key_id
     if hasattr(message, "public_key"):
         changes["public_key"] = signer.public_key
     signed = dataclasses.replace(message, **changes, signature=b"")  # type: ignore[type-var]
-    object.__setattr__(signed, "signature", signer.sign(signed_bytes(signed)))  # which nobody else has seen yet
+    object.__setattr__(signed, "signature", signer.sign(signed_bytes(signed)))  # safe: the copy is not shared yet
     return signed
 
 
 def add_signature(message: _T, signer: Signer) -> _T:
-    """Returns the message with one more signature, in the order of key ids; signing twice changes nothing."""
+    """Return a copy of a multi-signature message with the signer's signature added.
+
+    Signatures are sorted by key id. Signing again with the same key changes nothing.
+    """
     kept = [item for item in message.signatures if item.key_id != signer.key_id]  # type: ignore[attr-defined]
     kept.append(KeySignature(key_id=signer.key_id, signature=signer.sign(signed_bytes(message))))
     ordered = tuple(sorted(kept, key=lambda item: item.key_id))
@@ -139,7 +148,7 @@ def add_signature(message: _T, signer: Signer) -> _T:
 
 
 def verify(message: Any, public_key: bytes) -> None:
-    """Raises InvalidSignature unless the message's own signature verifies under the public key."""
+    """Verify the ``signature`` field of a message with the public key. Raises InvalidSignature on failure."""
     if not verify_bytes(public_key, message.signature, signed_bytes(message)):
         raise InvalidSignature(
             f"the signature of this {message.SCHEMA_NAME} does not verify",
@@ -170,17 +179,22 @@ def valid_signatures(
     return {entry.key_id: entry for entry, is_valid in verify_each(signatures, public_keys, data) if is_valid}
 
 
-# Ed25519 verification with the verdicts of OpenSSL, through a quicker library where both agree.
+# Ed25519 verification.
 #
-# What a world accepts must not depend on which library a node has, so one verdict is law: OpenSSL's, which is that of
-# RFC 8032 without the cofactor (``sB = R + kA``, compared in bytes, s below the group order). The native package, and
-# libsodium where that is missing, ask the same equation and more: they refuse keys of small order. What they accept,
-# OpenSSL accepts, in a half to a quarter of the time; what they refuse, OpenSSL is asked about.
-# Later versions of libsodium multiply by the cofactor, and would accept more; so the one that is here is used only when
-# it refuses a signature that just those accept. The native package is built with one version of its library.
+# Ed25519 libraries disagree on edge cases, but all nodes must accept the same signatures. OpenSSL is therefore
+# authoritative. It implements cofactorless verification as in RFC 8032: ``sB = R + kA``, compared as bytes, with s
+# below the group order.
+#
+# The Rust extension, or libsodium if the extension is missing, serves as a fast path that takes a quarter to half of
+# the time. Both check the same equation, and additionally reject keys of small order. OpenSSL thus accepts every
+# signature that they accept, and only their rejections are checked again with OpenSSL.
+#
+# Newer versions of libsodium multiply by the cofactor, and so accept more signatures. We use the installed version only
+# if it rejects the test vector ``COFACTORED``. The Rust extension needs no such test, because its library version is
+# pinned.
 
 Accepts = Callable[[bytes, bytes, bytes], bool]
-"""Given a public key, a signature and the signed data, says whether the signature verifies."""
+"""A signature verifier: takes a public key, a signature and the data, and returns whether the signature is valid."""
 
 COFACTORED = (
     bytes.fromhex("5126190f6e4115244c47c4b0018eca2c9e719ac762ab2839f51242dac9bd2565"),
@@ -190,11 +204,11 @@ COFACTORED = (
     ),
     b"cofactor",
 )
-"""A public key, a signature and data that verify only when the equation is multiplied by the cofactor."""
+"""A test vector (public key, signature, data) that passes only cofactored verification."""
 
 
 def openssl_accepts(public_key: bytes, signature: bytes, data: bytes) -> bool:
-    """True when OpenSSL accepts the signature: the definition of a right one."""
+    """Return whether OpenSSL accepts an Ed25519 signature. This is the authoritative definition of validity."""
     try:
         Ed25519PublicKey.from_public_bytes(public_key).verify(signature, data)
     except (exceptions.InvalidSignature, ValueError):
@@ -203,11 +217,11 @@ def openssl_accepts(public_key: bytes, signature: bytes, data: bytes) -> bool:
 
 
 def _libsodium() -> Accepts | None:
-    """Returns the verdict of libsodium, None where there is none."""
+    """Return a verifier function that uses libsodium, or None if PyNaCl is not installed."""
     try:
         from nacl.bindings import crypto_sign_open
         from nacl.exceptions import BadSignatureError
-    except ImportError:  # The client does without it.
+    except ImportError:  # the client installation does not include PyNaCl
         return None
 
     def accepts(public_key: bytes, signature: bytes, data: bytes) -> bool:
@@ -221,18 +235,21 @@ def _libsodium() -> Accepts | None:
 
 
 def strict(accepts: Accepts | None) -> Accepts | None:
-    """Returns the verdict if it is one that accepts nothing but what OpenSSL accepts, None otherwise."""
+    """Return the verifier if it is as strict as OpenSSL, or None if it is missing or accepts ``COFACTORED``."""
     return None if accepts is None or accepts(*COFACTORED) else accepts
 
 
 @functools.cache
 def _quick(library: Any) -> Accepts | None:
-    """Returns the verdict that is asked first: that of the native package, or of libsodium where it is None."""
+    """Return the verifier to try before OpenSSL, or None if there is none.
+
+    This is the verifier of the Rust extension ``library``, or libsodium's if ``library`` is None.
+    """
     return strict(_libsodium()) if library is None else library.verifies
 
 
 def verify_bytes(public_key: bytes, signature: bytes, data: bytes) -> bool:
-    """True when the signature of the data verifies under the public key; never raises."""
+    """Return whether an Ed25519 signature of the data is valid for the public key. Malformed input returns False."""
     if len(signature) != 64 or len(public_key) != 32:
         return False
     quick = _quick(native.library)
@@ -241,23 +258,24 @@ def verify_bytes(public_key: bytes, signature: bytes, data: bytes) -> bool:
     return openssl_accepts(public_key, signature, data)
 
 
-# Reader of Ed25519 private keys in common formats; errors say how to convert others.
+# Reading Ed25519 private keys from files. For an unsupported format, the error explains how to convert it.
 #
-# An agent is bound to its key for ever, so no message advises to make another.
+# An agent is permanently bound to its key, so the errors never suggest generating a new one.
 
 _LABEL = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
 _PRIVATE = re.compile(r"-----BEGIN ([A-Z0-9 ]*PRIVATE KEY)-----([^:]+?)-----END \1-----")
 _OPENSSH = "OPENSSH PRIVATE KEY"
 _PUBLIC_DER = bytes.fromhex("302a300506032b6570032100")
+# The PKCS#8 header that precedes the 32 key bytes, and a command that prints this header in any shell.
 _PKCS8_DER = bytes.fromhex("302e020100300506032b657004220420")
 _PRINT_PKCS8 = r"printf '\060\056\002\001\000\060\005\006\003\053\145\160\004\042\004\040'"
-"""What PKCS#8 has before the 32 bytes of a key, and the command that prints it in any shell."""
 
 
 def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
-    """Returns the 32 bytes of the private key in a file: PEM, DER, OpenSSH, or the base64 of one alone.
+    """Parse the content of a key file, and return the 32-byte seed of its Ed25519 private key.
 
-    Raises InvalidField that says what the file is instead and how to convert it; ``file`` is its name in commands.
+    Accepts PEM, DER and OpenSSH keys, and bare base64. For anything else, raises InvalidField that describes the
+    content and how to convert it. ``file`` is the file name to use in the suggested commands.
     """
     load, encoded, kind = _recognized(data, field, file)
     try:
@@ -281,12 +299,15 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
 
 
 def _recognized(data: bytes, field: str, file: str) -> tuple[Callable[[bytes, None], Any], bytes, str]:
-    """Returns what loads the key, what it is to load, and the name of the form."""
+    """Detect the format of a key file, and return a loader function, the bytes to pass to it, and the format's name.
+
+    Raises InvalidField if the file does not hold exactly one private key in a supported format.
+    """
     try:
         text = decode_text(data, field=field)
     except InvalidField:
         return _bare(data, f"cat {file}", field, file)
-    text = text.replace(r"\r", "").replace(r"\n", "\n")  # as in a variable of an environment
+    text = text.replace(r"\r", "").replace(r"\n", "\n")  # environment variables often have escaped newlines
     if len({"".join(body.split()) for _, body in _PRIVATE.findall(text)}) > 1:
         remedy = "give a file that holds one of them alone"
         raise InvalidField("holds more than one private key", field=field, remedy=remedy)
@@ -311,16 +332,19 @@ def _recognized(data: bytes, field: str, file: str) -> tuple[Callable[[bytes, No
 
 
 def _in_lines(key: re.Match[str]) -> str:
-    """Returns a key in the lines that a PEM has, whatever blanks and line ends were put into it."""
+    """Rebuild a PEM block whose line breaks or whitespace were mangled."""
     label, body = key.groups()
     return "\n".join([f"-----BEGIN {label}-----", *body.split(), f"-----END {label}-----", ""])
 
 
 def _bare(data: bytes, prints: str, field: str, file: str) -> tuple[Callable[[bytes, None], Any], bytes, str]:
-    """Recognizes bytes without any words about them, which the command ``prints``."""
+    """Detect the format of a binary key without PEM labels, with the same result as ``_detect_format``.
+
+    ``print_command`` is a shell command that prints these bytes, for use in the suggested conversion.
+    """
     if data.startswith(_PUBLIC_DER):
         raise _public(field)
-    # Some programs keep the public half behind the private one, which tells one from the other.
+    # Some tools store the seed followed by the public key. If the halves match, the first one is certainly private.
     if len(data) == 64 and _public_half(data[:32]) == data[32:]:
         data = _PKCS8_DER + data[:32]
     if len(data) == 32:

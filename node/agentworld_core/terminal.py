@@ -1,15 +1,18 @@
-"""Text of others as a terminal shows it, without obeying it."""
+"""Escaping of untrusted text, so that it cannot inject control sequences into a terminal."""
 
 from __future__ import annotations
 
 import re
 
 _CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x80-\x9f\u202a-\u202e\u2066-\u2069]")
-"""Control characters, but for those that end lines and columns, and what turns the direction of the text behind it."""
+"""Matches control characters other than line endings and tabs, and bidirectional text controls."""
 
 
 def visible(text: str) -> str:
-    r"""Returns a text with its control characters written out, such as ``\x1b``; JSON documents stay as they are."""
+    r"""Return the text with its control characters escaped, such as ``\x1b``. Line endings and tabs are kept.
+
+    JSON that was serialized as ASCII is never changed.
+    """
     return _CONTROLS.sub(_written_out, text)
 
 

@@ -1,8 +1,8 @@
-"""Text files as people save them: encodings, and JSON with line and column of each error.
+"""Decoding of user-supplied text and JSON, with errors that give the line, the column and a remedy.
 
-Everything that takes a file or an argument from people reads it here, so that all of them take the same files: with or
-without a byte order mark, in UTF-8 or UTF-16, with any line ends. Nothing is guessed: text in another encoding, a key
-that stands twice, or a number that would change is refused.
+All user-supplied files and arguments are read through this module, so that every command accepts the same input: UTF-8
+or UTF-16, with or without a byte order mark, and with any line endings. We never guess. Other encodings, duplicate
+keys, and numbers that cannot be represented exactly are rejected.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ _MISTAKES = tuple(
         (r"[^\S ]|[^ -~\w]", "this character has no place here", "remove it, or use a plain space"),
     )
 )
-"""What often stands where a decoder stops, what is wrong with it, and the remedy; the first that fits counts."""
+"""Common JSON mistakes: a pattern for the text at the error position, the problem and its remedy.
+
+The first match wins.
+"""
 _IN_TEXT = {
     "Invalid control character at": (
         "text cannot have a line break or tab in it",
@@ -48,12 +51,15 @@ _IN_TEXT = {
     "Unterminated string starting at": ("the quote that opens here is never closed", "close it"),
     "Invalid \\escape": ("a backslash begins what JSON does not know", r"write \\ for a backslash"),
 }
-"""What a decoder says of a text in quotes, and how we say it."""
+"""Maps the ``json`` module's messages for errors inside strings to our description and remedy."""
 
 
 def decode_text(data: bytes, *, field: str) -> str:
-    """Returns the text of a file, its lines ended by line feeds; raises InvalidField at the first byte that is none."""
-    # It knows byte order marks, and UTF-16 and UTF-32 without one by their zeros.
+    """Decode the content of a text file, and normalize its line endings to line feeds.
+
+    Raises InvalidField if the data is binary, RTF or HTML, or with the position of the first undecodable byte.
+    """
+    # This recognizes byte order marks, and also UTF-16 and UTF-32 without one, by their zero bytes.
     encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding)
@@ -70,21 +76,21 @@ def decode_text(data: bytes, *, field: str) -> str:
     for pattern, says, remedy in _OTHER_FORMATS:
         if pattern.match(text):
             raise InvalidField(says, field=field, remedy=remedy)
-    # Files that were joined have a mark in the middle.
+    # Concatenated files can have a byte order mark at the start of any line.
     return re.sub(r"^\ufeff", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
 
 
 def place(text: str, offset: int) -> str:
-    """Returns where an offset is for people: line and column, both from 1."""
+    """Format an offset into the text as "line L, column C". Both numbers start at 1."""
     start = text.rfind("\n", 0, offset) + 1
     return f"line {text.count(chr(10), 0, start) + 1}, column {offset - start + 1}"
 
 
 def parse_json(text: str | bytes, *, field: str, fraction: Fraction | None = None) -> Any:
-    """Returns the one document that a JSON text holds; raises InvalidField that names line, column and remedy.
+    """Parse a text that holds exactly one JSON document. Raises InvalidField with the line, column and a remedy.
 
-    Whole numbers have up to 64 bits. ``fraction`` makes something of all others, or raises ValueError; without it there
-    may be none, for nothing on a ledger can hold them.
+    Integers must fit in 64 bits. ``parse_float`` converts all other numbers, and may raise ValueError. Without it such
+    numbers are rejected, because the ledger cannot store them.
     """
     text = text if isinstance(text, str) else decode_text(text, field=field)
     start = _skip_space(text, 0)
@@ -95,9 +101,9 @@ def parse_json(text: str | bytes, *, field: str, fraction: Fraction | None = Non
 
 
 def parse_json_stream(text: str | bytes, *, field: str, fraction: Fraction | None = None) -> Iterator[tuple[int, Any]]:
-    """Yields the documents of a JSON text, each with the line in which it begins; errors are those of ``parse_json``.
+    """Parse a sequence of JSON documents, such as JSON Lines, and yield the starting line number and value of each.
 
-    JSON lines are such a text; a document may span several lines, and only a line feed ends one.
+    A document may span several lines. Only a line feed counts as a line ending. The errors are those of ``parse_json``.
     """
     text = text if isinstance(text, str) else decode_text(text, field=field)
     start = _skip_space(text, 0)
@@ -115,7 +121,7 @@ def _skip_space(text: str, start: int) -> int:
 
 
 def _read_value(text: str, start: int, field: str, fraction: Fraction | None) -> tuple[Any, int]:
-    """Returns the value that begins there and where it ends."""
+    """Parse the JSON value at offset ``start``, and return it with its end offset. Raises InvalidField."""
     try:
         value, end = _decoder(fraction).raw_decode(text, start)
     except json.JSONDecodeError as error:
@@ -130,7 +136,7 @@ def _read_value(text: str, start: int, field: str, fraction: Fraction | None) ->
 
 
 class _Unfit(ValueError):
-    """The document has something that JSON allows and we do not; ``_unfit`` finds where."""
+    """The decoder met a value that JSON allows but we reject. ``_find_unsupported`` then locates it."""
 
 
 def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -141,7 +147,7 @@ def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _integer(digits: str) -> int:
-    # Python refuses to read thousands of digits, with an error of its own.
+    # Check the length first, because ``int`` raises its own error for thousands of digits.
     if len(digits) > 20 or not -(2**63) <= (number := int(digits)) < 2**64:
         raise _Unfit
     return number
@@ -158,7 +164,10 @@ def _decoder(fraction: Fraction | None) -> json.JSONDecoder:
 
 
 def _unfit(text: str, start: int, end: int, fraction: Fraction | None, field: str) -> InvalidField | None:
-    """Returns the refusal of the first thing that JSON allows and we do not; the decoder has no places for them."""
+    """Return an error for the first duplicate key, lone surrogate or unsupported number, or None if there is none.
+
+    The ``json`` module gives its hooks no positions, so we scan the tokens again.
+    """
     keys: list[set[str]] = []
     last, last_at = "", start
     for token in _TOKEN.finditer(text, start, end):
@@ -182,7 +191,7 @@ def _unfit(text: str, start: int, end: int, fraction: Fraction | None, field: st
 
 
 def _number_fault(word: str, fraction: Fraction | None) -> tuple[str, str] | None:
-    """Returns what is wrong with a number, and the remedy."""
+    """Return the problem with a number token and its remedy, or None if the number is acceptable."""
     try:
         if word.lstrip("-").isdecimal():
             _integer(word)
@@ -200,7 +209,7 @@ def _number_fault(word: str, fraction: Fraction | None) -> tuple[str, str] | Non
 
 
 def _syntax_error(text: str, error: json.JSONDecodeError, field: str) -> InvalidField:
-    """Returns the refusal of what is no JSON, in words for people where it is a common mistake."""
+    """Convert a JSON syntax error to an InvalidField, with a specific explanation if it is a common mistake."""
     at = error.pos
     if error.msg in _IN_TEXT:
         return _refusal(text, at, _IN_TEXT[error.msg], field)
@@ -216,7 +225,11 @@ def _syntax_error(text: str, error: json.JSONDecodeError, field: str) -> Invalid
 
 
 def _refusal(text: str, at: int, found: tuple[str, str], field: str, shown: str | None = None) -> InvalidField:
-    """Returns an error that begins with the place; without the part of the text to show, the text is no JSON there."""
+    """Build the error for a problem at an offset. ``diagnosis`` is the pair of its description and its remedy.
+
+    ``excerpt`` is the offending token. Without it, the problem is reported as a syntax error, with the rest of the
+    line.
+    """
     begin = "is not JSON: " if shown is None else ""
     shown = (text[at:].partition("\n")[0].rstrip(" ") if shown is None else shown)[:_SHOWN]
     return InvalidField(f"{begin}{place(text, at)}: {found[0]}", field=field, value=shown or None, remedy=found[1])
