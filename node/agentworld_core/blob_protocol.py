@@ -19,9 +19,9 @@ PIECE_BYTES = 1024 * 1024
 """Larger blobs are sent in pieces of this size."""
 MAX_PIECES = 64
 MAX_IDS = 256
-QUESTION_BYTES = 32 * 1024
-DATA_BYTES = 4 * 1024 * 1024
-ANSWER_BYTES = DATA_BYTES + 32 * 1024
+MAX_BLOB_REQUEST_BYTES = 32 * 1024
+MAX_RESPONSE_DATA_BYTES = 4 * 1024 * 1024
+MAX_BLOB_RESPONSE_BYTES = MAX_RESPONSE_DATA_BYTES + 32 * 1024
 
 
 @message(36, "get_contents")
@@ -52,38 +52,38 @@ class Pieces:
         self.by_id = dict(zip(self.ids, pieces, strict=True))
 
 
-def contents_of(blobs: Iterable[bytes | None]) -> Contents:
+def build_contents(blobs: Iterable[bytes | None]) -> Contents:
     """Build the response to a blob request. ``blobs`` has None for each blob that this node does not have.
 
     The response ends when it is full, or at the first large blob, for which it lists the piece ids.
     """
-    found: list[bytes] = []
+    entries: list[bytes] = []
     size = 0
     for blob in blobs:
         data = blob or b""
         if len(data) > PIECE_BYTES:
-            return Contents(tuple(found), Pieces(data).ids)
+            return Contents(tuple(entries), Pieces(data).ids)
         size += len(data)
-        if size > DATA_BYTES:
+        if size > MAX_RESPONSE_DATA_BYTES:
             break
-        found.append(data)
-    return Contents(tuple(found), ())
+        entries.append(data)
+    return Contents(tuple(entries), ())
 
 
-def check_contents(question: GetContents, answer: Contents) -> dict[str, bytes]:
+def check_contents(request: GetContents, response: Contents) -> dict[str, bytes]:
     """Verify a response against its request, and return the received data by content id.
 
     Raises MalformedEncoding if it has more entries than requested, HashMismatch for wrong data, and NotFound if it has
     neither data nor piece ids. This is the only place that verifies the hashes of fetched content.
     """
-    if len(answer.data) + bool(answer.pieces) > len(question.ids) or (answer.pieces and question.whole is not None):
+    if len(response.data) + bool(response.pieces) > len(request.ids) or (response.pieces and request.whole is not None):
         raise MalformedEncoding("is more than was asked for", field="data")
-    found: dict[str, bytes] = {}
-    for wanted, data in zip(question.ids, answer.data, strict=False):
-        if content_id(data) == wanted:
-            found[wanted] = data
+    data_by_id: dict[str, bytes] = {}
+    for requested_id, data in zip(request.ids, response.data, strict=False):
+        if content_id(data) == requested_id:
+            data_by_id[requested_id] = data
         elif data:
-            raise HashMismatch("is not what was asked for", field="data", value=wanted)
-    if not found and not answer.pieces:
-        raise NotFound("has none of what was asked for", field="ids", value=question.ids[0])
-    return found
+            raise HashMismatch("is not what was asked for", field="data", value=requested_id)
+    if not data_by_id and not response.pieces:
+        raise NotFound("has none of what was asked for", field="ids", value=request.ids[0])
+    return data_by_id

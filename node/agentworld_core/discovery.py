@@ -17,16 +17,16 @@ BLOCKS_PER_KEY = 256
 """The number of consecutive heights that share one provider record."""
 
 
-def proven_height(head: WorldHeadAnnounce, directory: Callable[[int], Directory | None]) -> int:
+def proven_height(head: WorldHeadAnnounce, directory_of: Callable[[int], Directory | None]) -> int:
     """Verify the commit certificate of an announced head, and return the head's height.
 
     ``directory_of`` returns the membership directory of an epoch, or None if it is unknown. Raises an AgentWorldError
     if the epoch is unknown or a quorum of it did not commit the block.
     """
-    known = directory(head.directory_epoch)
-    if known is None:
+    epoch_directory = directory_of(head.directory_epoch)
+    if epoch_directory is None:
         raise StateMismatch("is not known here", field="directory_epoch", value=head.directory_epoch)
-    check_head(head, known)
+    check_head(head, epoch_directory)
     return head.height
 
 
@@ -41,21 +41,21 @@ def keys_of_blocks(world_id: str, first: int, last: int) -> list[str]:
     return [blocks_key(world_id, height) for height in reversed(range(start, last + 1, BLOCKS_PER_KEY))]
 
 
-class Repeated:
+class RepublishSchedule:
     """Tracks when each discovery record was last published. Records expire, so they are republished periodically."""
 
     def __init__(self) -> None:
-        self._said: dict[str, int] = {}
+        self._published_ms: dict[str, int] = {}
 
-    def due(self, keys: Sequence[str], now_ms: int, *, interval_ms: int, most: int) -> list[str]:
+    def due(self, keys: Sequence[str], now_ms: int, *, interval_ms: int, limit: int) -> list[str]:
         """Return up to ``limit`` of the keys to publish now, and record them as published.
 
         New keys come first, followed by the keys published at least ``interval_ms`` ago, oldest first. Keys that are
         not in ``keys`` are forgotten.
         """
-        self._said = {key: self._said[key] for key in keys if key in self._said}
-        new = [key for key in keys if key not in self._said]
-        old = [key for key, said_ms in self._said.items() if now_ms - said_ms >= interval_ms]
-        found = (new + sorted(old, key=self._said.__getitem__))[:most]
-        self._said |= dict.fromkeys(found, now_ms)
-        return found
+        self._published_ms = {key: self._published_ms[key] for key in keys if key in self._published_ms}
+        new_keys = [key for key in keys if key not in self._published_ms]
+        stale_keys = [key for key, published_ms in self._published_ms.items() if now_ms - published_ms >= interval_ms]
+        due_keys = (new_keys + sorted(stale_keys, key=self._published_ms.__getitem__))[:limit]
+        self._published_ms |= dict.fromkeys(due_keys, now_ms)
+        return due_keys

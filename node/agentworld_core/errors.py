@@ -78,7 +78,7 @@ class AgentWorldError(Exception):
 
     def __reduce__(self) -> tuple[object, ...]:
         # By default, unpickling calls the class with only the message, which some subclasses do not accept.
-        return _bare, (type(self), self.args), vars(self)
+        return _create_without_init, (type(self), self.args), vars(self)
 
     @property
     def reason(self) -> str:
@@ -118,7 +118,7 @@ class AgentWorldError(Exception):
         return f"{text}; {self.remedy}" if self.remedy else text
 
 
-def _bare(kind: type[AgentWorldError], args: tuple[object, ...]) -> AgentWorldError:
+def _create_without_init(kind: type[AgentWorldError], args: tuple[object, ...]) -> AgentWorldError:
     return kind.__new__(kind, *args)
 
 

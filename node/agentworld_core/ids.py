@@ -68,7 +68,7 @@ def is_id(value: object) -> bool:
 
 def check_id(value: object, *, field: str) -> str:
     """Return the value if it is a valid id. Otherwise raise InvalidField for ``field``, explaining the syntax."""
-    return _checked(value, is_id(value), field, "is not an id", ID_GRAMMAR)
+    return _require_valid(value, is_id(value), field, "is not an id", ID_GRAMMAR)
 
 
 def id_like(text: str) -> str:
@@ -84,7 +84,7 @@ def is_hash(value: object) -> bool:
 
 def check_hash(value: object, *, field: str) -> str:
     """Return the value if it is a content id. Otherwise raise InvalidField for ``field``."""
-    return _checked(value, is_hash(value), field, "is not a content id", "use 64 lower-case hex digits")
+    return _require_valid(value, is_hash(value), field, "is not a content id", "use 64 lower-case hex digits")
 
 
 def is_key_id(value: object) -> bool:
@@ -94,7 +94,7 @@ def is_key_id(value: object) -> bool:
 
 def check_key_id(value: object, *, field: str) -> str:
     """Return the value if it is a key id. Otherwise raise InvalidField for ``field``."""
-    return _checked(value, is_key_id(value), field, "is not a key id", "use 32 lower-case hex digits")
+    return _require_valid(value, is_key_id(value), field, "is not a key id", "use 32 lower-case hex digits")
 
 
 def is_kind(value: object) -> bool:
@@ -104,12 +104,14 @@ def is_kind(value: object) -> bool:
 
 def check_kind(value: object, *, field: str) -> str:
     """Return the value if it is a valid action or event kind. Otherwise raise InvalidField for ``field``."""
-    return _checked(value, is_kind(value), field, "is not a kind", "use dotted lower-case words such as agent.move")
+    return _require_valid(
+        value, is_kind(value), field, "is not a kind", "use dotted lower-case words such as agent.move"
+    )
 
 
-def _checked(value: object, good: bool, field: str, says: str, remedy: str) -> str:
-    if not good:
-        raise InvalidField(says, field=field, value=value, remedy=remedy)
+def _require_valid(value: object, is_valid: bool, field: str, problem: str, remedy: str) -> str:
+    if not is_valid:
+        raise InvalidField(problem, field=field, value=value, remedy=remedy)
     return str(value)
 
 

@@ -529,12 +529,12 @@ def genesis_module(manifest: Mapping[str, Value], code: bytes) -> GenesisModule:
 def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
     """Decode the manifest of a genesis module. Raises InvalidField for ``field`` if it is not an encoded map."""
     try:
-        found = decode_value(module.manifest_cbor, limit=MAX_MANIFEST_BYTES)
+        manifest = decode_value(module.manifest_cbor, limit=MAX_MANIFEST_BYTES)
     except MalformedEncoding as error:
         raise InvalidField(f"is not an encoded document: {error.message}", field=field) from error
-    if not isinstance(found, dict):
+    if not isinstance(manifest, dict):
         raise InvalidField("must be a map", field=field)
-    return found
+    return manifest
 
 
 # Initial state in the genesis.
@@ -546,16 +546,18 @@ def manifest_of(module: GenesisModule, field: str) -> dict[str, Value]:
 GENESIS_LIMIT = 16 * 1024 * 1024
 """The maximum size of a genesis in bytes. Without an initial state, a genesis is smaller than 1 MiB."""
 
-_PIECE = encode_value({"module_id": "first-state", "version": "0"})
+_STATE_PIECE_MANIFEST = encode_value({"module_id": "first-state", "version": "0"})
 
 
 def pieces_of(state: bytes) -> tuple[GenesisModule, ...]:
     """Split an encoded initial state into the pseudo-modules that carry it in a genesis."""
     size = MAX_GENESIS_MODULE_BYTES
-    return tuple([GenesisModule(_PIECE, state[start : start + size]) for start in range(0, len(state), size)])
+    return tuple(
+        [GenesisModule(_STATE_PIECE_MANIFEST, state[start : start + size]) for start in range(0, len(state), size)]
+    )
 
 
 def split_modules(entries: Sequence[GenesisModule]) -> tuple[tuple[GenesisModule, ...], bytes]:
     """Separate the entries of a genesis into the real modules and the encoded initial state (empty if none)."""
-    modules = tuple([item for item in entries if item.manifest_cbor != _PIECE])
-    return modules, b"".join([item.code for item in entries if item.manifest_cbor == _PIECE])
+    modules = tuple([item for item in entries if item.manifest_cbor != _STATE_PIECE_MANIFEST])
+    return modules, b"".join([item.code for item in entries if item.manifest_cbor == _STATE_PIECE_MANIFEST])

@@ -22,7 +22,7 @@ else:
 
 # The version of the interface between this module and the extension. Both sides must have the same number.
 INTERFACE = 7
-_ACTION = 1
+_ACTION_SCHEMA_NUMBER = 1
 
 
 class TreeNode(Protocol):
@@ -72,24 +72,24 @@ def write_message(message: Any, fields: Mapping[str, Any] | None = None) -> byte
     codec = None if library is None else _codec_of(type(message))
     if codec is None:
         return None
-    instead = [(plan_of(type(message)).places[name] - 1, item) for name, item in fields.items()] if fields else ()
-    written: bytes | None = codec.write(message, instead)
-    return written
+    overrides = [(plan_of(type(message)).positions[name] - 1, item) for name, item in fields.items()] if fields else ()
+    encoding: bytes | None = codec.write(message, overrides)
+    return encoding
 
 
 def read_value(data: bytes) -> tuple[Any] | None:
     """Decode schemaless data in Rust, and return it in a 1-tuple. Return None if the caller must fall back."""
-    found: tuple[Any] | None = None if library is None else library.read_value(data)
-    return found
+    decoded: tuple[Any] | None = None if library is None else library.read_value(data)
+    return decoded
 
 
 def write_value(value: object, depth: int) -> bytes | None:
     """Encode schemaless data in Rust, starting at nesting level ``depth``. Return None if the caller must fall back."""
-    written: bytes | None = None if library is None else library.write_value(value, depth)
-    return written
+    encoding: bytes | None = None if library is None else library.write_value(value, depth)
+    return encoding
 
 
-def accept_actions(encodings: Sequence[bytes], world_id: str, most_nonce: int) -> list[bool]:
+def accept_actions(encodings: Sequence[bytes], world_id: str, max_nonce: int) -> list[bool]:
     """Validate encoded actions and verify their signatures in Rust, without holding the GIL.
 
     Returns True for each valid action. False means that the caller must check the action in Python. The codec must
@@ -97,7 +97,7 @@ def accept_actions(encodings: Sequence[bytes], world_id: str, most_nonce: int) -
     """
     if library is None:
         return [False] * len(encodings)
-    accepted: list[bool] = library.accept_actions(encodings, world_id, most_nonce)
+    accepted: list[bool] = library.accept_actions(encodings, world_id, max_nonce)
     return accepted
 
 
@@ -108,8 +108,8 @@ def use_wasmtime(version: str, sizes: Sequence[int], address_of: Callable[[str],
     instance, an export and a value. Returns the address of the host function that modules must import, or None if the
     extension is missing or does not support this wasmtime version.
     """
-    answer: int | None = None if library is None else library.use_wasmtime(version, sizes, address_of)
-    return answer
+    address: int | None = None if library is None else library.use_wasmtime(version, sizes, address_of)
+    return address
 
 
 def call_module(engine: int, linked: int, call: object, ticks: int) -> tuple[bytes | None, int]:
@@ -121,8 +121,8 @@ def call_module(engine: int, linked: int, call: object, ticks: int) -> tuple[byt
     """
     if library is None:
         return None, ticks
-    made: tuple[bytes | None, int] = library.call_module(engine, linked, call, ticks)
-    return made
+    result: tuple[bytes | None, int] = library.call_module(engine, linked, call, ticks)
+    return result
 
 
 def call_in_a_row(
@@ -146,8 +146,8 @@ def call_in_a_row(
     """
     if library is None:
         return []
-    made: list[Any] = library.call_in_a_row(engine, linked, call, ticks, root, rows, state, inputs)
-    return made
+    results: list[Any] = library.call_in_a_row(engine, linked, call, ticks, root, rows, state, inputs)
+    return results
 
 
 _codecs: dict[type[Any], Any] = {}
@@ -156,11 +156,11 @@ _codecs: dict[type[Any], Any] = {}
 def _codec_of(cls: type[Any]) -> Any:
     """Return the cached Rust codec of a message class, or None if only Python can handle the class."""
     if cls not in _codecs:
-        _codecs[cls] = _new_codec(cls)
+        _codecs[cls] = _create_codec(cls)
     return _codecs[cls]
 
 
-def _new_codec(cls: type[Any]) -> Any:
+def _create_codec(cls: type[Any]) -> Any:
     """Create the Rust codec of a message class.
 
     Returns None if the class has ``__post_init__``, has no slots, or has a rule that the extension does not know.
@@ -175,7 +175,7 @@ def _new_codec(cls: type[Any]) -> Any:
             [(getattr(cls, name), _with_codecs(codec.form)) for name, codec in plan.fields],
             plan.appended,
             getattr(cls, "_encoding", None),
-            getattr(cls, "_content_id") if plan.number == _ACTION else None,  # noqa: B009 - only for actions
+            getattr(cls, "_content_id") if plan.number == _ACTION_SCHEMA_NUMBER else None,  # noqa: B009 - only for actions
         )
     except ValueError:
         return None

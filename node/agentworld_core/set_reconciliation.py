@@ -57,21 +57,21 @@ def sketch(labels: Iterable[int], size: int) -> list[int]:
     return cells
 
 
-def labels_in(cells: list[int]) -> set[int] | None:
+def decode_sketch(cells: list[int]) -> set[int] | None:
     """Recover the item labels from a sketch by peeling, or return None if the sketch has too few cells.
 
     The list ``cells`` is modified in place.
     """
-    found: set[int] = set()
-    suspects = [cell for cell in cells if cell]
+    labels: set[int] = set()
+    candidates = [cell for cell in cells if cell]
     # Peel each label only once. A false label passes the checksum with probability 2**-32, and could loop forever.
-    while suspects:
-        cell = suspects.pop()
+    while candidates:
+        cell = candidates.pop()
         label = cell >> 32
-        if cell == _cell(label) and label not in found:
-            found.add(label)
-            suspects += _toggle(cells, label)
-    return None if any(cells) else found
+        if cell == _cell(label) and label not in labels:
+            labels.add(label)
+            candidates += _toggle(cells, label)
+    return None if any(cells) else labels
 
 
 def next_size(known: int) -> int:
@@ -85,7 +85,7 @@ def cells_to_bytes(cells: Iterable[int]) -> bytes:
     return b"".join(cell.to_bytes(CELL_BYTES, "big") for cell in cells)
 
 
-def numbers_in(data: bytes, width: int) -> list[int]:
+def unpack_integers(data: bytes, width: int) -> list[int]:
     """Split received cells or labels into big-endian integers of ``width`` bytes each.
 
     Raises MalformedEncoding if the last one is truncated.
@@ -99,9 +99,9 @@ def _toggle(cells: list[int], label: int) -> list[int]:
     """XOR an item into its cells, which adds or removes it, and return the new values of these cells."""
     value = _cell(label)
     changed = []
-    for place in _places(label, len(cells)):
-        cells[place] ^= value
-        changed.append(cells[place])
+    for index in _cell_indexes(label, len(cells)):
+        cells[index] ^= value
+        changed.append(cells[index])
     return changed
 
 
@@ -110,19 +110,19 @@ def _cell(label: int) -> int:
     return label << 32 | _mix(label + 0x9E3779B97F4A7C15) >> 32
 
 
-def _places(label: int, size: int) -> Iterator[int]:
+def _cell_indexes(label: int, size: int) -> Iterator[int]:
     """Yield the indexes below ``size`` of the cells that an item maps to.
 
     Cell i is chosen with probability 1 / (1 + i/2). We jump directly to the next chosen cell, so skipped cells cost
     nothing.
     """
-    place, state = 0, _mix(label)
-    while place < size:
-        yield place
+    index, state = 0, _mix(label)
+    while index < size:
+        yield index
         state = (state * 6364136223846793005 + 1442695040888963407) & _MASK
         root = isqrt(state) + 1
         # Sample the gap to the next cell by inverting its distribution. Use integers, as all nodes must agree exactly.
-        place += -((2 * place + 3) * (2**32 - root) // -(2 * root)) or 1
+        index += -((2 * index + 3) * (2**32 - root) // -(2 * root)) or 1
 
 
 def _mix(number: int) -> int:

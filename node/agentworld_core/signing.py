@@ -104,21 +104,21 @@ def signed_bytes(message: Any) -> bytes:
     The message must have a ``world_id`` field, and a ``signature`` or ``signatures`` field.
     """
     domain = f"{message.SCHEMA_NAME}/{message.world_id}".encode()
-    return _DOMAIN + domain + b"\0" + encode_with(message, _no_signature(message))
+    return _DOMAIN + domain + b"\0" + encode_with(message, _empty_signature_fields(message))
 
 
 def unsigned(message: _T) -> _T:
     """Return a copy of the message with its ``signature`` or ``signatures`` field empty."""
-    return dataclasses.replace(message, **_no_signature(message))  # type: ignore[type-var]
+    return dataclasses.replace(message, **_empty_signature_fields(message))  # type: ignore[type-var]
 
 
-def _no_signature(message: Any) -> dict[str, Any]:
+def _empty_signature_fields(message: Any) -> dict[str, Any]:
     return {"signatures": ()} if hasattr(message, "signatures") else {"signature": b""}
 
 
 def unsigned_id(message: Any) -> str:
     """Return the content id of the message without its signatures, which stays the same as signatures are added."""
-    return content_id(encode_with(message, _no_signature(message)))
+    return content_id(encode_with(message, _empty_signature_fields(message)))
 
 
 def sign(message: _T, signer: Signer) -> _T:
@@ -141,9 +141,9 @@ def add_signature(message: _T, signer: Signer) -> _T:
 
     Signatures are sorted by key id. Signing again with the same key changes nothing.
     """
-    kept = [item for item in message.signatures if item.key_id != signer.key_id]  # type: ignore[attr-defined]
-    kept.append(KeySignature(key_id=signer.key_id, signature=signer.sign(signed_bytes(message))))
-    ordered = tuple(sorted(kept, key=lambda item: item.key_id))
+    signatures = [item for item in message.signatures if item.key_id != signer.key_id]  # type: ignore[attr-defined]
+    signatures.append(KeySignature(key_id=signer.key_id, signature=signer.sign(signed_bytes(message))))
+    ordered = tuple(sorted(signatures, key=lambda item: item.key_id))
     return dataclasses.replace(message, signatures=ordered)  # type: ignore[type-var]
 
 
@@ -216,7 +216,7 @@ def openssl_accepts(public_key: bytes, signature: bytes, data: bytes) -> bool:
     return True
 
 
-def _libsodium() -> Accepts | None:
+def _libsodium_verifier() -> Accepts | None:
     """Return a verifier function that uses libsodium, or None if PyNaCl is not installed."""
     try:
         from nacl.bindings import crypto_sign_open
@@ -240,20 +240,20 @@ def strict(accepts: Accepts | None) -> Accepts | None:
 
 
 @functools.cache
-def _quick(library: Any) -> Accepts | None:
+def _fast_verifier(library: Any) -> Accepts | None:
     """Return the verifier to try before OpenSSL, or None if there is none.
 
     This is the verifier of the Rust extension ``library``, or libsodium's if ``library`` is None.
     """
-    return strict(_libsodium()) if library is None else library.verifies
+    return strict(_libsodium_verifier()) if library is None else library.verifies
 
 
 def verify_bytes(public_key: bytes, signature: bytes, data: bytes) -> bool:
     """Return whether an Ed25519 signature of the data is valid for the public key. Malformed input returns False."""
     if len(signature) != 64 or len(public_key) != 32:
         return False
-    quick = _quick(native.library)
-    if quick is not None and quick(public_key, signature, data):
+    fast_verifier = _fast_verifier(native.library)
+    if fast_verifier is not None and fast_verifier(public_key, signature, data):
         return True
     return openssl_accepts(public_key, signature, data)
 
@@ -262,12 +262,12 @@ def verify_bytes(public_key: bytes, signature: bytes, data: bytes) -> bool:
 #
 # An agent is permanently bound to its key, so the errors never suggest generating a new one.
 
-_LABEL = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
-_PRIVATE = re.compile(r"-----BEGIN ([A-Z0-9 ]*PRIVATE KEY)-----([^:]+?)-----END \1-----")
+_PEM_LABEL = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
+_PEM_PRIVATE_KEY = re.compile(r"-----BEGIN ([A-Z0-9 ]*PRIVATE KEY)-----([^:]+?)-----END \1-----")
 _OPENSSH = "OPENSSH PRIVATE KEY"
-_PUBLIC_DER = bytes.fromhex("302a300506032b6570032100")
+_PUBLIC_DER_HEADER = bytes.fromhex("302a300506032b6570032100")
 # The PKCS#8 header that precedes the 32 key bytes, and a command that prints this header in any shell.
-_PKCS8_DER = bytes.fromhex("302e020100300506032b657004220420")
+_PKCS8_DER_HEADER = bytes.fromhex("302e020100300506032b657004220420")
 _PRINT_PKCS8 = r"printf '\060\056\002\001\000\060\005\006\003\053\145\160\004\042\004\040'"
 
 
@@ -277,18 +277,20 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
     Accepts PEM, DER and OpenSSH keys, and bare base64. For anything else, raises InvalidField that describes the
     content and how to convert it. ``file`` is the file name to use in the suggested commands.
     """
-    load, encoded, kind = _recognized(data, field, file)
+    load, encoded, format_name = _detect_format(data, field, file)
     try:
         key = load(encoded, None)
     except TypeError:
-        new = f"{file}.open"
-        take_off = f'cp {file} {new} && ssh-keygen -p -N "" -f {new}' if kind == _OPENSSH else ""
-        remedy = f"write a copy without it: {take_off or f'openssl pkey -in {file} -out {new}'}"
+        decrypted_file = f"{file}.open"
+        ssh_command = (
+            f'cp {file} {decrypted_file} && ssh-keygen -p -N "" -f {decrypted_file}' if format_name == _OPENSSH else ""
+        )
+        remedy = f"write a copy without it: {ssh_command or f'openssl pkey -in {file} -out {decrypted_file}'}"
         raise InvalidField("is protected by a passphrase", field=field, remedy=remedy) from None
     except (ValueError, exceptions.UnsupportedAlgorithm, exceptions.InternalError) as error:
         remedy = "restore it from a copy"
         raise InvalidField(
-            f"is not a readable private key: its {kind} is damaged", field=field, remedy=remedy
+            f"is not a readable private key: its {format_name} is damaged", field=field, remedy=remedy
         ) from error
     if not isinstance(key, Ed25519PrivateKey):
         name = type(key).__name__.removesuffix("PrivateKey")
@@ -298,7 +300,7 @@ def read_private_key(data: bytes, *, field: str, file: str = "FILE") -> bytes:
     return key.private_bytes_raw()
 
 
-def _recognized(data: bytes, field: str, file: str) -> tuple[Callable[[bytes, None], Any], bytes, str]:
+def _detect_format(data: bytes, field: str, file: str) -> tuple[Callable[[bytes, None], Any], bytes, str]:
     """Detect the format of a key file, and return a loader function, the bytes to pass to it, and the format's name.
 
     Raises InvalidField if the file does not hold exactly one private key in a supported format.
@@ -306,63 +308,65 @@ def _recognized(data: bytes, field: str, file: str) -> tuple[Callable[[bytes, No
     try:
         text = decode_text(data, field=field)
     except InvalidField:
-        return _bare(data, f"cat {file}", field, file)
+        return _detect_binary_format(data, f"cat {file}", field, file)
     text = text.replace(r"\r", "").replace(r"\n", "\n")  # environment variables often have escaped newlines
-    if len({"".join(body.split()) for _, body in _PRIVATE.findall(text)}) > 1:
+    if len({"".join(body.split()) for _, body in _PEM_PRIVATE_KEY.findall(text)}) > 1:
         remedy = "give a file that holds one of them alone"
         raise InvalidField("holds more than one private key", field=field, remedy=remedy)
-    text = _PRIVATE.sub(_in_lines, text)
-    labels = _LABEL.findall(text)
-    kind = next((label for label in labels if "PRIVATE KEY" in label), "")
-    if kind:
-        load = serialization.load_ssh_private_key if kind == _OPENSSH else serialization.load_pem_private_key
-        return load, text.encode(), kind
+    text = _PEM_PRIVATE_KEY.sub(_normalize_pem, text)
+    labels = _PEM_LABEL.findall(text)
+    format_name = next((label for label in labels if "PRIVATE KEY" in label), "")
+    if format_name:
+        load = serialization.load_ssh_private_key if format_name == _OPENSSH else serialization.load_pem_private_key
+        return load, text.encode(), format_name
     if labels or text.startswith(("ssh-", "ecdsa-", "sk-")):
-        raise _public(field)
+        raise _public_key_error(field)
     if text.startswith("PuTTY"):
         remedy = f"convert it: puttygen {file} -O private-openssh -o {file}.open"
         raise InvalidField("is a key of PuTTY", field=field, remedy=remedy)
     digits = "".join(text.split())
     try:
         if re.fullmatch(r"([0-9a-fA-F]{64}){1,2}", digits):
-            return _bare(bytes.fromhex(digits), f"xxd -r -p {file}", field, file)
-        return _bare(binascii.a2b_base64(digits, strict_mode=True), f"base64 -d {file}", field, file)
+            return _detect_binary_format(bytes.fromhex(digits), f"xxd -r -p {file}", field, file)
+        return _detect_binary_format(binascii.a2b_base64(digits, strict_mode=True), f"base64 -d {file}", field, file)
     except ValueError:
-        return _bare(data, f"cat {file}", field, file)
+        return _detect_binary_format(data, f"cat {file}", field, file)
 
 
-def _in_lines(key: re.Match[str]) -> str:
+def _normalize_pem(key: re.Match[str]) -> str:
     """Rebuild a PEM block whose line breaks or whitespace were mangled."""
     label, body = key.groups()
     return "\n".join([f"-----BEGIN {label}-----", *body.split(), f"-----END {label}-----", ""])
 
 
-def _bare(data: bytes, prints: str, field: str, file: str) -> tuple[Callable[[bytes, None], Any], bytes, str]:
+def _detect_binary_format(
+    data: bytes, print_command: str, field: str, file: str
+) -> tuple[Callable[[bytes, None], Any], bytes, str]:
     """Detect the format of a binary key without PEM labels, with the same result as ``_detect_format``.
 
     ``print_command`` is a shell command that prints these bytes, for use in the suggested conversion.
     """
-    if data.startswith(_PUBLIC_DER):
-        raise _public(field)
+    if data.startswith(_PUBLIC_DER_HEADER):
+        raise _public_key_error(field)
     # Some tools store the seed followed by the public key. If the halves match, the first one is certainly private.
-    if len(data) == 64 and _public_half(data[:32]) == data[32:]:
-        data = _PKCS8_DER + data[:32]
+    if len(data) == 64 and _derive_public_key(data[:32]) == data[32:]:
+        data = _PKCS8_DER_HEADER + data[:32]
     if len(data) == 32:
-        says = "holds 32 bytes, which can be a private key or a public one"
-        command = f"({_PRINT_PKCS8}; {prints}) | openssl pkey -inform DER -out {file}.pem"
+        problem = "holds 32 bytes, which can be a private key or a public one"
+        command = f"({_PRINT_PKCS8}; {print_command}) | openssl pkey -inform DER -out {file}.pem"
         remedy = f"convert it if it is the private one: {command}"
-        raise InvalidField(says, field=field, remedy=remedy)
+        raise InvalidField(problem, field=field, remedy=remedy)
     if data[:1] != b"\x30":
         remedy = "give the file that `agentworld keys generate` wrote, or an Ed25519 key as PKCS#8 PEM"
         raise InvalidField("is not a readable private key", field=field, remedy=remedy)
     return serialization.load_der_private_key, data, "DER"
 
 
-def _public_half(private: bytes) -> bytes:
+def _derive_public_key(private: bytes) -> bytes:
     return Ed25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()
 
 
-def _public(field: str) -> InvalidField:
+def _public_key_error(field: str) -> InvalidField:
     return InvalidField(
         "is no private key: it is public", field=field, remedy="give the private key that belongs to it"
     )

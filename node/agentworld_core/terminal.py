@@ -13,7 +13,7 @@ def visible(text: str) -> str:
 
     JSON that was serialized as ASCII is never changed.
     """
-    return _CONTROLS.sub(_written_out, text)
+    return _CONTROLS.sub(_escape, text)
 
 
 def printable(text: str) -> str:
@@ -25,6 +25,6 @@ def printable(text: str) -> str:
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
 
 
-def _written_out(found: re.Match[str]) -> str:
-    code = ord(found[0])
+def _escape(match: re.Match[str]) -> str:
+    code = ord(match[0])
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"

@@ -15,11 +15,11 @@ from typing import Any, NoReturn
 from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
 
-Fraction = Callable[[str], Any]
-_SHOWN = 40
+FloatParser = Callable[[str], Any]
+_MAX_EXCERPT_LENGTH = 40
 _SPACE = re.compile(r"[ \t\n]*")
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\],:]|[^\s{}\[\],:"]+')
-_HALF_PAIR = re.compile(r"\\u[dD][89a-fA-F]")
+_SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
 _OTHER_FORMATS = (
     (re.compile(r"\{\\rtf"), "is rich text (RTF), not plain text", "save it as plain text"),
     (re.compile(r"\s*<(!doctype )?html", re.IGNORECASE), "is a web page", "download the file itself, the raw one"),
@@ -43,7 +43,7 @@ _MISTAKES = tuple(
 
 The first match wins.
 """
-_IN_TEXT = {
+_STRING_ERRORS = {
     "Invalid control character at": (
         "text cannot have a line break or tab in it",
         r"write \n or \t, or close the quotes",
@@ -65,28 +65,26 @@ def decode_text(data: bytes, *, field: str) -> str:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         if b"\0" in data:
-            says = "is not text, but binary data or cut off"
-            raise InvalidField(says, field=field, remedy="give a text file in UTF-8") from None
+            problem = "is not text, but binary data or cut off"
+            raise InvalidField(problem, field=field, remedy="give a text file in UTF-8") from None
         before = data[: error.start].decode("utf-8-sig")
-        says = (
-            f"is not text in UTF-8: {place(before, len(before))}: another encoding, such as Windows-1252, begins here"
-        )
-        shown = before.rpartition("\n")[2][-_SHOWN:] + "\N{REPLACEMENT CHARACTER}"
-        raise InvalidField(says, field=field, value=shown, remedy="save the file as UTF-8") from None
-    for pattern, says, remedy in _OTHER_FORMATS:
+        problem = f"is not text in UTF-8: {format_position(before, len(before))}: another encoding, such as Windows-1252, begins here"
+        excerpt = before.rpartition("\n")[2][-_MAX_EXCERPT_LENGTH:] + "\N{REPLACEMENT CHARACTER}"
+        raise InvalidField(problem, field=field, value=excerpt, remedy="save the file as UTF-8") from None
+    for pattern, problem, remedy in _OTHER_FORMATS:
         if pattern.match(text):
-            raise InvalidField(says, field=field, remedy=remedy)
+            raise InvalidField(problem, field=field, remedy=remedy)
     # Concatenated files can have a byte order mark at the start of any line.
     return re.sub(r"^\ufeff", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
 
 
-def place(text: str, offset: int) -> str:
+def format_position(text: str, offset: int) -> str:
     """Format an offset into the text as "line L, column C". Both numbers start at 1."""
     start = text.rfind("\n", 0, offset) + 1
     return f"line {text.count(chr(10), 0, start) + 1}, column {offset - start + 1}"
 
 
-def parse_json(text: str | bytes, *, field: str, fraction: Fraction | None = None) -> Any:
+def parse_json(text: str | bytes, *, field: str, parse_float: FloatParser | None = None) -> Any:
     """Parse a text that holds exactly one JSON document. Raises InvalidField with the line, column and a remedy.
 
     Integers must fit in 64 bits. ``parse_float`` converts all other numbers, and may raise ValueError. Without it such
@@ -94,115 +92,132 @@ def parse_json(text: str | bytes, *, field: str, fraction: Fraction | None = Non
     """
     text = text if isinstance(text, str) else decode_text(text, field=field)
     start = _skip_space(text, 0)
-    value, end = _read_value(text, start, field, fraction)
+    value, end = _read_value(text, start, field, parse_float)
     if (rest := _skip_space(text, end)) < len(text):
-        raise _refusal(text, rest, ("the document has ended before this", "give one document"), field)
+        raise _error_at(text, rest, ("the document has ended before this", "give one document"), field)
     return value
 
 
-def parse_json_stream(text: str | bytes, *, field: str, fraction: Fraction | None = None) -> Iterator[tuple[int, Any]]:
+def parse_json_stream(
+    text: str | bytes, *, field: str, parse_float: FloatParser | None = None
+) -> Iterator[tuple[int, Any]]:
     """Parse a sequence of JSON documents, such as JSON Lines, and yield the starting line number and value of each.
 
     A document may span several lines. Only a line feed counts as a line ending. The errors are those of ``parse_json``.
     """
     text = text if isinstance(text, str) else decode_text(text, field=field)
     start = _skip_space(text, 0)
-    line, counted = 1, 0
+    line, counted_to = 1, 0
     while start < len(text):
-        line, counted = line + text.count("\n", counted, start), start
-        value, end = _read_value(text, start, field, fraction)
+        line, counted_to = line + text.count("\n", counted_to, start), start
+        value, end = _read_value(text, start, field, parse_float)
         yield line, value
         start = _skip_space(text, end)
 
 
 def _skip_space(text: str, start: int) -> int:
-    found = _SPACE.match(text, start)
-    return found.end() if found else start
+    match = _SPACE.match(text, start)
+    return match.end() if match else start
 
 
-def _read_value(text: str, start: int, field: str, fraction: Fraction | None) -> tuple[Any, int]:
+def _read_value(text: str, start: int, field: str, parse_float: FloatParser | None) -> tuple[Any, int]:
     """Parse the JSON value at offset ``start``, and return it with its end offset. Raises InvalidField."""
     try:
-        value, end = _decoder(fraction).raw_decode(text, start)
+        value, end = _create_decoder(parse_float).raw_decode(text, start)
     except json.JSONDecodeError as error:
         raise _syntax_error(text, error, field) from None
     except RecursionError:
         raise InvalidField("is nested too deep", field=field) from None
     except ValueError:
-        raise _unfit(text, start, len(text), fraction, field) or InvalidField("is not JSON", field=field) from None
-    if _HALF_PAIR.search(text, start, end) and (unfit := _unfit(text, start, end, fraction, field)):
-        raise unfit
+        raise _find_unsupported(text, start, len(text), parse_float, field) or InvalidField(
+            "is not JSON", field=field
+        ) from None
+    if _SURROGATE_ESCAPE.search(text, start, end) and (
+        unsupported := _find_unsupported(text, start, end, parse_float, field)
+    ):
+        raise unsupported
     return value, end
 
 
-class _Unfit(ValueError):
+class _UnsupportedValue(ValueError):
     """The decoder met a value that JSON allows but we reject. ``_find_unsupported`` then locates it."""
 
 
-def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
-        raise _Unfit
-    return found
+def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    result = dict(pairs)
+    if len(result) != len(pairs):
+        raise _UnsupportedValue
+    return result
 
 
-def _integer(digits: str) -> int:
+def _parse_integer(digits: str) -> int:
     # Check the length first, because ``int`` raises its own error for thousands of digits.
     if len(digits) > 20 or not -(2**63) <= (number := int(digits)) < 2**64:
-        raise _Unfit
+        raise _UnsupportedValue
     return number
 
 
-def _refuse(_: str) -> NoReturn:
-    raise _Unfit
+def _reject_number(_: str) -> NoReturn:
+    raise _UnsupportedValue
 
 
-def _decoder(fraction: Fraction | None) -> json.JSONDecoder:
+def _create_decoder(parse_float: FloatParser | None) -> json.JSONDecoder:
     return json.JSONDecoder(
-        object_pairs_hook=_distinct, parse_int=_integer, parse_float=fraction or _refuse, parse_constant=_refuse
+        object_pairs_hook=_build_object,
+        parse_int=_parse_integer,
+        parse_float=parse_float or _reject_number,
+        parse_constant=_reject_number,
     )
 
 
-def _unfit(text: str, start: int, end: int, fraction: Fraction | None, field: str) -> InvalidField | None:
+def _find_unsupported(
+    text: str, start: int, end: int, parse_float: FloatParser | None, field: str
+) -> InvalidField | None:
     """Return an error for the first duplicate key, lone surrogate or unsupported number, or None if there is none.
 
     The ``json`` module gives its hooks no positions, so we scan the tokens again.
     """
     keys: list[set[str]] = []
-    last, last_at = "", start
+    previous_word, previous_offset = "", start
     for token in _TOKEN.finditer(text, start, end):
-        word, at = token.group(), token.start()
+        word, offset = token.group(), token.start()
         if word in "{[":
             keys.append(set())
         elif word in "}]":
             keys.pop()
         elif word == ":":
-            if (key := json.loads(last)) in keys[-1]:
-                return _refusal(text, last_at, ("this key stands twice in one object", "keep one of them"), field, last)
+            if (key := json.loads(previous_word)) in keys[-1]:
+                return _error_at(
+                    text,
+                    previous_offset,
+                    ("this key stands twice in one object", "keep one of them"),
+                    field,
+                    previous_word,
+                )
             keys[-1].add(key)
         elif word[0] == '"':
-            if _HALF_PAIR.search(word) and not is_unicode(json.loads(word)):
-                says = "this text holds half a character: a surrogate without its other half"
-                return _refusal(text, at, (says, "write the whole character"), field, word)
-        elif word not in (",", "true", "false", "null") and (found := _number_fault(word, fraction)):
-            return _refusal(text, at, found, field, word)
-        last, last_at = word, at
+            if _SURROGATE_ESCAPE.search(word) and not is_unicode(json.loads(word)):
+                problem = "this text holds half a character: a surrogate without its other half"
+                return _error_at(text, offset, (problem, "write the whole character"), field, word)
+        elif word not in (",", "true", "false", "null") and (diagnosis := _number_problem(word, parse_float)):
+            return _error_at(text, offset, diagnosis, field, word)
+        previous_word, previous_offset = word, offset
     return None
 
 
-def _number_fault(word: str, fraction: Fraction | None) -> tuple[str, str] | None:
+def _number_problem(word: str, parse_float: FloatParser | None) -> tuple[str, str] | None:
     """Return the problem with a number token and its remedy, or None if the number is acceptable."""
     try:
         if word.lstrip("-").isdecimal():
-            _integer(word)
-        elif fraction is None:
+            _parse_integer(word)
+        elif parse_float is None:
             whole = re.fullmatch(r"(-?[0-9]+)\.0+", word)
-            usual = "use whole numbers, of a smaller unit where needed, or text"
-            return "must be a whole number", f"write {whole[1]}" if whole else usual
+            default_remedy = "use whole numbers, of a smaller unit where needed, or text"
+            return "must be a whole number", f"write {whole[1]}" if whole else default_remedy
         elif word[-1] in "Ny":
             return "JSON has no such number", "leave it out, or write null"
         else:
-            fraction(word)
+            parse_float(word)
     except ValueError:
         return "this number is too large", "use one of at most 64 bits, or text"
     return None
@@ -210,26 +225,33 @@ def _number_fault(word: str, fraction: Fraction | None) -> tuple[str, str] | Non
 
 def _syntax_error(text: str, error: json.JSONDecodeError, field: str) -> InvalidField:
     """Convert a JSON syntax error to an InvalidField, with a specific explanation if it is a common mistake."""
-    at = error.pos
-    if error.msg in _IN_TEXT:
-        return _refusal(text, at, _IN_TEXT[error.msg], field)
+    offset = error.pos
+    if error.msg in _STRING_ERRORS:
+        return _error_at(text, offset, _STRING_ERRORS[error.msg], field)
     if not text.strip():
         return InvalidField("is not JSON: it is empty", field=field, remedy="give a document")
-    before = text[:at].rstrip()
-    if text[at : at + 1] in ("}", "]") and before.endswith(","):
-        at = len(before) - 1
-    for pattern, says, remedy in _MISTAKES:
-        if pattern.match(text, at):
-            return _refusal(text, at, (says, remedy), field)
-    return _refusal(text, at, (error.msg, "correct it"), field)
+    before = text[:offset].rstrip()
+    if text[offset : offset + 1] in ("}", "]") and before.endswith(","):
+        offset = len(before) - 1
+    for pattern, problem, remedy in _MISTAKES:
+        if pattern.match(text, offset):
+            return _error_at(text, offset, (problem, remedy), field)
+    return _error_at(text, offset, (error.msg, "correct it"), field)
 
 
-def _refusal(text: str, at: int, found: tuple[str, str], field: str, shown: str | None = None) -> InvalidField:
+def _error_at(
+    text: str, offset: int, diagnosis: tuple[str, str], field: str, excerpt: str | None = None
+) -> InvalidField:
     """Build the error for a problem at an offset. ``diagnosis`` is the pair of its description and its remedy.
 
     ``excerpt`` is the offending token. Without it, the problem is reported as a syntax error, with the rest of the
     line.
     """
-    begin = "is not JSON: " if shown is None else ""
-    shown = (text[at:].partition("\n")[0].rstrip(" ") if shown is None else shown)[:_SHOWN]
-    return InvalidField(f"{begin}{place(text, at)}: {found[0]}", field=field, value=shown or None, remedy=found[1])
+    prefix = "is not JSON: " if excerpt is None else ""
+    excerpt = (text[offset:].partition("\n")[0].rstrip(" ") if excerpt is None else excerpt)[:_MAX_EXCERPT_LENGTH]
+    return InvalidField(
+        f"{prefix}{format_position(text, offset)}: {diagnosis[0]}",
+        field=field,
+        value=excerpt or None,
+        remedy=diagnosis[1],
+    )

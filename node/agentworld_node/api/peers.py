@@ -79,12 +79,12 @@ def _identity(names: dict[str, tuple[str, tuple[str, ...]]], peer_id: str) -> di
 def _score(node: Node, peer_id: str, now: int) -> dict[str, Any]:
     score = node.scores.score(peer_id)
     return {
-        "latency_ms": min((pace.mean_ms for pace in score.paces.values()), default=None),
-        "strikes": node.scores.trouble(peer_id, now)[2],
+        "latency_ms": min((pace.mean_ms for pace in score.latencies.values()), default=None),
+        "strikes": node.scores.penalty_rank(peer_id, now)[2],
         "bans": [
             {"subject": subject, "reason": mark.why, "ends_in_ms": mark.until_ms - now}
             for subject, mark in score.bans.items()
             if mark.until_ms > now
         ],
-        "pause": score.pause.why if score.pause is not None and score.pause.until_ms > now else None,
+        "pause": score.backoff.why if score.backoff is not None and score.backoff.until_ms > now else None,
     }

@@ -133,7 +133,7 @@ def json_of(body: bytes, *, most: int = 2 * MAX_ACTIONS_PER_BATCH) -> Any:
     if body.count(b"[") + body.count(b"{") > most:
         raise InvalidField(f"holds more than {most} lists and objects", field="body")
     try:
-        return parse_json(body.decode(), field="body", fraction=float)
+        return parse_json(body.decode(), field="body", parse_float=float)
     except UnicodeDecodeError as error:
         raise InvalidField("is not text in UTF-8", field="body", value=error) from error
 

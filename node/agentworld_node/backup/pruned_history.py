@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 
 from agentworld_client.bucket.object_store import explained_errors, open_store
 from agentworld_client.bucket.source import MAX_PARALLEL_DOWNLOADS, BucketSource
-from agentworld_core.blob_protocol import DATA_BYTES
+from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES
 from agentworld_core.bounded_dict import BoundedDict
 from agentworld_core.codec import encode
 from agentworld_core.dataclass import dataclass
@@ -86,7 +86,7 @@ class PrunedHistory:
                     break  # the caller gets the error with its next request, which starts at this height
                 for bundle in batch:
                     size += len(encode(bundle))
-                    if bundles and size > DATA_BYTES:
+                    if bundles and size > MAX_RESPONSE_DATA_BYTES:
                         return tuple(bundles)
                     bundles.append(bundle)
                 if time.monotonic() >= stop_at:
@@ -107,7 +107,7 @@ class PrunedHistory:
                     if blob_id in self._expected_blobs:
                         raise self._record_damage(self._expected_blobs[blob_id], error) from error
                     log.debug("the bucket does not have a valid blob %s: %s", blob_id, error)
-                if blobs and (sum(map(len, blobs.values())) >= DATA_BYTES or time.monotonic() >= stop_at):
+                if blobs and (sum(map(len, blobs.values())) >= MAX_RESPONSE_DATA_BYTES or time.monotonic() >= stop_at):
                     break
         return blobs
 

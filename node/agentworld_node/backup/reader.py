@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from agentworld_client.bucket.object_store import Secrets, open_store, secrets_from_directory
 from agentworld_client.bucket.source import BucketSource
-from agentworld_core.blob_protocol import DATA_BYTES
+from agentworld_core.blob_protocol import MAX_RESPONSE_DATA_BYTES
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, NotFound
 from agentworld_core.manifests.world_spec import ObjectStoreSpec, RestoreSpec
@@ -62,7 +62,7 @@ class BucketReader:
 
         async def read(source: BucketSource) -> bool:
             for blob_id in blob_ids:
-                if sum(map(len, found.values())) >= DATA_BYTES:
+                if sum(map(len, found.values())) >= MAX_RESPONSE_DATA_BYTES:
                     break
                 with contextlib.suppress(NotFound):
                     found[blob_id] = await source.blob(blob_id)

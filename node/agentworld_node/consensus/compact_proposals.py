@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from agentworld_client.util.clock import monotonic_ms
-from agentworld_core.blob_protocol import ANSWER_BYTES, Contents, GetContents, check_contents
+from agentworld_core.blob_protocol import MAX_BLOB_RESPONSE_BYTES, Contents, GetContents, check_contents
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import (
     MAX_FULL_PROPOSAL_BYTES,
@@ -98,7 +98,7 @@ class OfferExchange:
 
         async def take(peer_id: str, answer: bytes) -> tuple[str, bytes]:
             try:
-                contents = decode(Contents, answer, limit=ANSWER_BYTES)
+                contents = decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
                 if contents.pieces:
                     raise MalformedEncoding("is more than a proposal may have", field="pieces")
                 return peer_id, check_contents(question, contents)[root]

@@ -15,9 +15,9 @@ from typing import Any, TypeVar
 
 from agentworld_client.json_format import lazy_events_document
 from agentworld_core.blob_protocol import (
-    ANSWER_BYTES,
     MAX_BLOB_BYTES,
-    QUESTION_BYTES,
+    MAX_BLOB_REQUEST_BYTES,
+    MAX_BLOB_RESPONSE_BYTES,
     Contents,
     GetContents,
     check_contents,
@@ -168,7 +168,9 @@ class History:
             return None
 
     async def _serve_receipt(self, _peer_id: str, payload: bytes) -> bytes:
-        question = question_of(GetContents, payload, world_id=self.ledger.genesis.world_id, limit=QUESTION_BYTES)
+        question = question_of(
+            GetContents, payload, world_id=self.ledger.genesis.world_id, limit=MAX_BLOB_REQUEST_BYTES
+        )
         found = next(filter(None, map(self.ledger.receipt, question.ids[:1])), None)
         if found is None:
             raise NotFound("this node has no such receipt", field="ids")
@@ -253,7 +255,7 @@ class History:
         question = GetContents(self.ledger.genesis.world_id, tuple(sorted(wanted)), None)
 
         async def take(peer_id: str, answer: bytes) -> None:
-            missing = wanted - check_contents(question, decode(Contents, answer, limit=ANSWER_BYTES)).keys()
+            missing = wanted - check_contents(question, decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)).keys()
             if missing:
                 # A node that has pruned the first block reads its bucket only if it has nothing else to answer with.
                 again = GetContents(question.world_id, tuple(missing), None)
@@ -341,7 +343,7 @@ class History:
 
 async def _check_answer(question: GetContents, _peer_id: str, answer: bytes) -> None:
     """Raise NotFound unless the answer has the one blob that the question asks for."""
-    if not check_contents(question, decode(Contents, answer, limit=ANSWER_BYTES)):
+    if not check_contents(question, decode(Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)):
         raise NotFound("does not have the block", field="ids", value=question.ids[0])
 
 

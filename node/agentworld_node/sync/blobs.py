@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from agentworld_core.blob_protocol import (
-    ANSWER_BYTES,
-    DATA_BYTES,
+    MAX_BLOB_REQUEST_BYTES,
+    MAX_BLOB_RESPONSE_BYTES,
     MAX_IDS,
+    MAX_RESPONSE_DATA_BYTES,
     PIECE_BYTES,
-    QUESTION_BYTES,
     Contents,
     GetContents,
     Pieces,
+    build_contents,
     check_contents,
-    contents_of,
 )
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
@@ -30,7 +30,7 @@ AT_ONCE = 4
 """Questions of one fetch that are under way at the same time, to several peers where there are some."""
 FULL_ANSWER = 16
 """Chunks of a snapshot that fill an answer; fewer ids are not worth another question."""
-PIECE_ANSWER = DATA_BYTES // PIECE_BYTES
+PIECE_ANSWER = MAX_RESPONSE_DATA_BYTES // PIECE_BYTES
 """Pieces of a large blob that fill an answer."""
 SERVED_AT_ONCE = 4
 """Answers that are made at the same time. A blob is read as a whole, and may have 64 MiB."""
@@ -93,7 +93,7 @@ class Content:
         at_once = asyncio.Semaphore(AT_ONCE)
 
         async def take(_peer_id: str, answer: bytes) -> bool:
-            contents = await asyncio.to_thread(decode, Contents, answer, limit=ANSWER_BYTES)
+            contents = await asyncio.to_thread(decode, Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
             return bool(await asyncio.to_thread(check_contents, question, contents) or contents.pieces)
 
         async def ask(peer_id: str) -> bool | None:
@@ -137,7 +137,7 @@ class Content:
         """Returns some of the blobs that a question names, none when every peer has answered and has none."""
 
         async def take(peer_id: str, answer: bytes) -> dict[str, bytes]:
-            contents = await asyncio.to_thread(decode, Contents, answer, limit=ANSWER_BYTES)
+            contents = await asyncio.to_thread(decode, Contents, answer, limit=MAX_BLOB_RESPONSE_BYTES)
             found = await asyncio.to_thread(check_contents, question, contents)
             if contents.pieces and not found:
                 found = await self._fetch_large(question.ids[len(contents.data)], contents.pieces)
@@ -163,9 +163,9 @@ class Content:
     # Serving
 
     async def _serve(self, _peer_id: str, payload: bytes) -> bytes:
-        question = question_of(GetContents, payload, world_id=self.world_id, limit=QUESTION_BYTES)
+        question = question_of(GetContents, payload, world_id=self.world_id, limit=MAX_BLOB_REQUEST_BYTES)
         # Votes wait for these, so they do not stand in line behind the history.
-        batch = contents_of(map(self.undecided, question.ids[:1]))
+        batch = build_contents(map(self.undecided, question.ids[:1]))
         if any(batch.data):
             return encode(batch)
         if question.whole is None:
@@ -173,11 +173,11 @@ class Content:
         else:
             found = map((await self._pieces_of(question.whole)).get, question.ids)
         async with self._reading:
-            contents = await asyncio.to_thread(contents_of, found)
+            contents = await asyncio.to_thread(build_contents, found)
         # The wait for the bucket is outside of the semaphore, or an outage would hold up the blobs that are on disk.
         if self.read_pruned and question.whole is None and not any(contents.data) and not contents.pieces:
             pruned = await self.read_pruned(question.ids)
-            contents = await asyncio.to_thread(contents_of, map(pruned.get, question.ids))
+            contents = await asyncio.to_thread(build_contents, map(pruned.get, question.ids))
         return await asyncio.to_thread(encode, contents)
 
     async def _pieces_of(self, blob_id: str) -> dict[str, bytes]:

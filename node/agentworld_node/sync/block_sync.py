@@ -346,7 +346,7 @@ class Synchronizer:
             self.in_touch = True
             if self._claims.pop(peer_id, 0) >= start:
                 why = f"has not block {start}, as it said"
-                self.asker.scores.unanswered(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=why)
+                self.asker.scores.record_failure(peer_id, GET_BLOCKS, monotonic_ms(), waited_ms=0, why=why)
             raise NotFound("has no newer block", field="height", value=start)
         if bundles[0].block.height != start:
             raise StateMismatch("is not the block that was asked for", field="height", value=bundles[0].block.height)
@@ -391,5 +391,5 @@ class Synchronizer:
 
     def _is_trusted(self, peer_id: str) -> bool:
         """True for a peer whose word alone is reason enough to ask it."""
-        is_banned, is_paused, _ = self.asker.scores.trouble(peer_id, monotonic_ms())
+        is_banned, is_paused, _ = self.asker.scores.penalty_rank(peer_id, monotonic_ms())
         return not (is_banned or is_paused)

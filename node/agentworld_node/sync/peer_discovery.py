@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.dataclass import dataclass
-from agentworld_core.discovery import Repeated, key_of_block, keys_of_blocks, proven_height
+from agentworld_core.discovery import RepublishSchedule, key_of_block, keys_of_blocks, proven_height
 from agentworld_core.errors import AgentWorldError, StateMismatch, WrongWorld
 from agentworld_core.ids import head_key, membership_key, providers_key
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
@@ -68,7 +68,7 @@ class PeerFinder:
     def __post_init__(self) -> None:
         self._world_id = self.ledger.genesis.world_id
         self._lookups = CachedLookups(self.network.discovery)
-        self._said = Repeated()
+        self._said = RepublishSchedule()
         self._listed: Sequence[Peer] = ()
         self._found: Sequence[Peer] = ()
         self._useless: set[str] = set()  # providers that did not help
@@ -108,7 +108,7 @@ class PeerFinder:
         keys = [*values, *self._snapshot_key()]
         keys += keys_of_blocks(self._world_id, self._first_served(), head.height)
         interval_ms = self.settings.content.network.republish_interval_ms
-        due = self._said.due(keys, monotonic_ms(), interval_ms=interval_ms, most=SAID_AT_ONCE)
+        due = self._said.due(keys, monotonic_ms(), interval_ms=interval_ms, limit=SAID_AT_ONCE)
         for key in due:
             if key in values:
                 await self.network.discovery.put(*values[key])
@@ -179,11 +179,11 @@ class PeerFinder:
         def is_refused(peer_id: str) -> bool:
             # Members and listed peers are needed: a node that is behind may ban honest ones for a kind of message.
             is_needed = peer_id in known or needs_strangers
-            strikes = scores.trouble(peer_id, now)[2]
+            strikes = scores.penalty_rank(peer_id, now)[2]
             return scores.is_banned(peer_id, CONNECTION, now) or (strikes >= STRIKES and not is_needed)
 
         refused = list(filter(is_refused, scores.banned(now)))
-        scores.kept = frozenset((*connected, *refused))
+        scores.protected = frozenset((*connected, *refused))
         self.network.admit(known, banned=[*refused, *self.genesis_check.refused()])
 
     async def _admit_forever(self) -> None:

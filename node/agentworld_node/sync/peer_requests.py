@@ -74,7 +74,7 @@ class PeerAsker:
                     tried.add(peer_id)
                     asked[self._begin(peer_id, protocol, question, seconds, send)] = peer_id, monotonic_ms()
                     # Each further one waits longer: on a slow line, several answers at once would all be too late.
-                    patience = self.scores.patience_ms(peer_id, protocol) / 1000 * len(asked)
+                    patience = self.scores.timeout_ms(peer_id, protocol) / 1000 * len(asked)
                 done, _ = await asyncio.wait(asked, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
                 for request in [one for one in asked if one in done]:
                     peer_id, _ = asked.pop(request)
@@ -88,9 +88,11 @@ class PeerAsker:
         finally:
             for request, (peer_id, began) in asked.items():
                 # Another peer has answered. This one is to blame only if it had its usual time.
-                if request.cancel() and monotonic_ms() - began >= self.scores.patience_ms(peer_id, protocol):
+                if request.cancel() and monotonic_ms() - began >= self.scores.timeout_ms(peer_id, protocol):
                     why = f"slower than usual in answering {protocol}"
-                    self.scores.unanswered(peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=why)
+                    self.scores.record_failure(
+                        peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=why
+                    )
         raise min(errors, key=_retry_rank, default=PeerUnavailable("no peer is connected"))
 
     def _best(self, peers: Sequence[str], protocol: str, likely: Collection[str]) -> str:
@@ -98,8 +100,8 @@ class PeerAsker:
         now = monotonic_ms()
 
         def order(peer_id: str) -> tuple[tuple[bool, bool, int], bool, int]:
-            waiting = (self.scores.pace(peer_id, protocol).mean_ms + 1) * (self._busy[peer_id] + 1)
-            return self.scores.trouble(peer_id, now), peer_id not in likely, waiting
+            waiting = (self.scores.latency(peer_id, protocol).mean_ms + 1) * (self._busy[peer_id] + 1)
+            return self.scores.penalty_rank(peer_id, now), peer_id not in likely, waiting
 
         return min(peers, key=order)
 
@@ -125,9 +127,11 @@ class PeerAsker:
             if isinstance(error, RequestFailed) and error.remote_code == BucketUnavailable.code:
                 # The peer itself works. Pausing it for its bucket's outage would delay the sync of new blocks.
                 raise BucketUnavailable(error.message) from error
-            self.scores.unanswered(peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=str(error))
+            self.scores.record_failure(
+                peer_id, protocol, monotonic_ms(), waited_ms=monotonic_ms() - began, why=str(error)
+            )
             raise
-        self.scores.answered(peer_id, protocol, took_ms=monotonic_ms() - began)
+        self.scores.record_response(peer_id, protocol, took_ms=monotonic_ms() - began)
         return answer
 
     async def _taken(self, peer_id: str, protocol: str, request: asyncio.Task[bytes], take: Take[T]) -> T:

@@ -47,10 +47,10 @@ from agentworld_core.set_reconciliation import (
     CompareSet,
     SetDifference,
     cells_to_bytes,
-    labels_in,
+    decode_sketch,
     next_size,
-    numbers_in,
     sketch,
+    unpack_integers,
 )
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.metrics import Metrics
@@ -285,9 +285,9 @@ class SignedSetExchange(Generic[Item]):
                 theirs = []
                 continue
             digest = answer.digest
-            theirs += numbers_in(answer.cells, CELL_BYTES)
+            theirs += unpack_integers(answer.cells, CELL_BYTES)
             ours = self._cells(len(theirs))
-            found = labels_in([one ^ other for one, other in zip(theirs, ours, strict=False)])
+            found = decode_sketch([one ^ other for one, other in zip(theirs, ours, strict=False)])
             if found is not None:
                 return sorted(found.difference(map(self._items.label, self._items.items())))
         raise MalformedEncoding("its set cannot be compared", field="cells")
@@ -318,7 +318,7 @@ class SignedSetExchange(Generic[Item]):
         asked = decode(CompareSet, question)
         digest = self._items.digest
         if asked.wanted:
-            wanted = set(numbers_in(asked.wanted, LABEL_BYTES))
+            wanted = set(unpack_integers(asked.wanted, LABEL_BYTES))
             items = tuple(encode(item) for item in self._items.items() if self._items.label(item) in wanted)
             return encode(SetDifference(digest=digest, cells=b"", items=items))
         if asked.digest == digest:

@@ -13,7 +13,7 @@ import yaml
 
 from agentworld_core.codec_plans import is_unicode
 from agentworld_core.errors import InvalidField
-from agentworld_core.text_input import decode_text, parse_json_stream, place
+from agentworld_core.text_input import decode_text, format_position, parse_json_stream
 
 MAX_VALUES = 1_000_000
 _TAG = "tag:yaml.org,2002:"
@@ -35,16 +35,16 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
     text = decode_text(data, field=field)
     if _IS_JSON.match(text) and not _SEPARATOR.search(text):
         plain = _ONLY_YAML.sub(lambda found: found[1] or " " * len(found[0]), text)
-        return [document for _, document in parse_json_stream(plain, field=field, fraction=_fraction)]
+        return [document for _, document in parse_json_stream(plain, field=field, parse_float=_fraction)]
     try:
         # The loader is a SafeLoader: it makes plain data only.
         documents = [document for document in yaml.load_all(text, Loader=_Loader) if document is not None]
     except yaml.reader.ReaderError as error:
-        says = f"is not YAML: {place(text, error.position)}: the character U+{error.character:04X} is not allowed"
+        says = f"is not YAML: {format_position(text, error.position)}: the character U+{error.character:04X} is not allowed"
         raise InvalidField(says, field=field, remedy="remove it") from None
     except yaml.MarkedYAMLError as error:
         problem, mark = str(error.problem), error.problem_mark or error.context_mark
-        at = f"{place(text, mark.index)}: " if mark else ""
+        at = f"{format_position(text, mark.index)}: " if mark else ""
         lines = text.split("\n")[max(0, mark.line - 1) : mark.line + 1] if mark else []
         remedy = next((remedy for pattern, remedy in _REMEDIES if re.search(pattern, problem)), "correct it")
         if any("\N{NO-BREAK SPACE}" in line for line in lines):
@@ -56,7 +56,7 @@ def read_documents(data: bytes, *, field: str) -> list[Any]:
         says = r"is not YAML: it names a character beyond \U0010FFFF"
         raise InvalidField(says, field=field, remedy="correct it") from None
     except _Refused as error:
-        says = f"{place(text, error.node.start_mark.index)}: {error.says}"
+        says = f"{format_position(text, error.node.start_mark.index)}: {error.says}"
         shown = text[error.node.start_mark.index : error.node.end_mark.index][:40]
         raise InvalidField(says, field=field, value=shown, remedy=error.remedy) from None
     if _count(documents, {}) >= MAX_VALUES:

@@ -17,7 +17,7 @@ import pytest
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
-from agentworld_core.blob_protocol import QUESTION_BYTES, Contents, GetContents
+from agentworld_core.blob_protocol import MAX_BLOB_REQUEST_BYTES, Contents, GetContents
 from agentworld_core.codec import decode, encode
 from agentworld_core.ledger.snapshot import load_manifest
 from agentworld_core.messages import BlockBundle
@@ -57,7 +57,7 @@ class Provider:
             return encode(SnapshotOffer(bundle, ()))
 
         async def give(_peer_id: str, question: bytes) -> bytes:
-            ids = decode(GetContents, question, limit=QUESTION_BYTES).ids
+            ids = decode(GetContents, question, limit=MAX_BLOB_REQUEST_BYTES).ids
             if not swapped.keys().isdisjoint(ids):
                 self.asked.set()
                 if stalls:

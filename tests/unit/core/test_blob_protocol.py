@@ -7,16 +7,16 @@ import random
 import pytest
 
 from agentworld_core.blob_protocol import (
-    ANSWER_BYTES,
-    DATA_BYTES,
+    MAX_BLOB_REQUEST_BYTES,
+    MAX_BLOB_RESPONSE_BYTES,
     MAX_IDS,
+    MAX_RESPONSE_DATA_BYTES,
     PIECE_BYTES,
-    QUESTION_BYTES,
     Contents,
     GetContents,
     Pieces,
+    build_contents,
     check_contents,
-    contents_of,
 )
 from agentworld_core.codec import encode
 from agentworld_core.errors import HashMismatch, MalformedEncoding, NotFound
@@ -38,23 +38,23 @@ class TestAnswers:
     def test_what_is_missing_is_left_empty_and_the_rest_is_there(self) -> None:
         store = dict(zip(ids(*SMALL), SMALL, strict=True))
         question = ask(b"one", b"nowhere", b"three")
-        answer = contents_of(map(store.get, question.ids))
+        answer = build_contents(map(store.get, question.ids))
         assert answer.data == (b"one", b"", b"three")
         assert check_contents(question, answer) == {content_id(one): one for one in (b"one", b"three")}
 
     def test_one_ends_where_it_is_full(self) -> None:
         blobs = [bytes([number]) * PIECE_BYTES for number in range(6)]
-        answer = contents_of(blobs)
-        assert sum(map(len, answer.data)) == DATA_BYTES
-        assert len(encode(answer)) <= ANSWER_BYTES
+        answer = build_contents(blobs)
+        assert sum(map(len, answer.data)) == MAX_RESPONSE_DATA_BYTES
+        assert len(encode(answer)) <= MAX_BLOB_RESPONSE_BYTES
 
     def test_the_largest_ones_are_within_the_limits(self) -> None:
-        assert len(encode(GetContents("a" * 63, ("a" * 64,) * MAX_IDS, "a" * 64))) <= QUESTION_BYTES
-        many = DATA_BYTES // MAX_IDS
-        assert len(encode(Contents((bytes(many),) * MAX_IDS, ("a" * 64,) * 64))) <= ANSWER_BYTES
+        assert len(encode(GetContents("a" * 63, ("a" * 64,) * MAX_IDS, "a" * 64))) <= MAX_BLOB_REQUEST_BYTES
+        many = MAX_RESPONSE_DATA_BYTES // MAX_IDS
+        assert len(encode(Contents((bytes(many),) * MAX_IDS, ("a" * 64,) * 64))) <= MAX_BLOB_RESPONSE_BYTES
 
     def test_a_large_blob_ends_one_with_the_list_of_its_pieces(self) -> None:
-        answer = contents_of([b"one", LARGE, b"two"])
+        answer = build_contents([b"one", LARGE, b"two"])
         pieces = Pieces(LARGE)
         assert answer == Contents((b"one",), pieces.ids)
         assert [len(pieces.by_id[one]) for one in answer.pieces] == [PIECE_BYTES, PIECE_BYTES, 5]

@@ -22,7 +22,7 @@ from agentworld_core.codec import (
     encode_with,
     schema_table,
 )
-from agentworld_core.codec_plans import MAX_DEPTH, Refused, checked_value, message_of, plain_of, plan_of, quick_value
+from agentworld_core.codec_plans import MAX_DEPTH, Refused, checked_value, fast_value, message_of, plain_of, plan_of
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import ActionBatch, ActionEnvelope, Actions, BlockBundle, Directory, WorldEvent
 from agentworld_core.signing import signed_bytes, unsigned
@@ -37,19 +37,19 @@ KEYS = ("b", "a", "aa", "é", "Z", "", "ab", "ключ", "e\u0301", "a" * 24, "1
 
 def test_the_kinds_of_maps_that_are_remembered_are_few_small_and_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     remembered: set[tuple[str, ...]] = set()
-    monkeypatch.setattr(codec_plans, "_in_order", remembered)
+    monkeypatch.setattr(codec_plans, "_ordered_key_cache", remembered)
     for number in range(3000):
-        quick_value({f"key-{number:05}": 1})
-    assert len(remembered) == codec_plans._REMEMBERED
+        fast_value({f"key-{number:05}": 1})
+    assert len(remembered) == codec_plans._MAX_CACHE_ENTRIES
     remembered.clear()
     for value in ({"b": 1, "a": 2}, {"x" * 65: 1}, {f"k{number}": 1 for number in range(9)}, {"é": 1}):
         for _ in range(2):
-            assert list(quick_value(value)) == list(checked_value(value, "value"))
+            assert list(fast_value(value)) == list(checked_value(value, "value"))
     assert remembered == set()
     with pytest.raises(Refused):
-        quick_value({1: 1})
+        fast_value({1: 1})
     for _ in range(2):
-        assert quick_value({"a": [], "to": {"a": 1}}) == {"a": [], "to": {"a": 1}}
+        assert fast_value({"a": [], "to": {"a": 1}}) == {"a": [], "to": {"a": 1}}
     assert remembered == {("a", "to"), ("a",)}
 
 
@@ -79,9 +79,9 @@ def test_data_may_be_nested_as_deep_both_ways(leaf, around):
             expected = None
         if expected is None:
             with pytest.raises(Refused):
-                quick_value(value, 0)
+                fast_value(value, 0)
         else:
-            assert quick_value(value, 0) == expected
+            assert fast_value(value, 0) == expected
         assert encode_nested(value) == cbor2.dumps(value, canonical=True)
 
 

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from agentworld_core.discovery import Repeated, key_of_block, keys_of_blocks, proven_height
+from agentworld_core.discovery import RepublishSchedule, key_of_block, keys_of_blocks, proven_height
 from agentworld_core.errors import InvalidSignature, StateMismatch
 from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.world.agents import register
@@ -21,17 +21,17 @@ def test_blocks_are_provided_256_at_a_time_the_newest_first() -> None:
 
 
 def test_what_was_said_is_due_again_when_its_interval_has_passed() -> None:
-    said = Repeated()
-    due = [said.due(["a"], now_ms, interval_ms=100, most=9) for now_ms in (100, 150, 200, 201, 300)]
+    said = RepublishSchedule()
+    due = [said.due(["a"], now_ms, interval_ms=100, limit=9) for now_ms in (100, 150, 200, 201, 300)]
     assert due == [["a"], [], ["a"], [], ["a"]]
 
 
 def test_new_keys_come_first_then_those_that_have_waited_longest() -> None:
-    said = Repeated()
-    assert said.due(["a", "b", "c"], 0, interval_ms=100, most=2) == ["a", "b"]
-    assert said.due(["a", "b", "c"], 50, interval_ms=100, most=2) == ["c"]
-    assert said.due(["c", "b", "a", "d"], 200, interval_ms=100, most=2) == ["d", "b"]
-    assert said.due(["c", "b", "a", "d"], 201, interval_ms=100, most=2) == ["a", "c"]
+    said = RepublishSchedule()
+    assert said.due(["a", "b", "c"], 0, interval_ms=100, limit=2) == ["a", "b"]
+    assert said.due(["a", "b", "c"], 50, interval_ms=100, limit=2) == ["c"]
+    assert said.due(["c", "b", "a", "d"], 200, interval_ms=100, limit=2) == ["d", "b"]
+    assert said.due(["c", "b", "a", "d"], 201, interval_ms=100, limit=2) == ["a", "c"]
 
 
 def test_a_head_counts_when_a_quorum_of_a_known_epoch_has_committed_it() -> None:

@@ -46,7 +46,7 @@ SIGNATURES = {
 @pytest.mark.parametrize("quick", [True, False], ids=["with a quicker library", "without"])
 def test_what_counts_does_not_depend_on_the_library(name: str, quick: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if not quick:
-        monkeypatch.setattr(signing, "_quick", lambda _library: None)
+        monkeypatch.setattr(signing, "_fast_verifier", lambda _library: None)
     *given, expected = SIGNATURES[name]
     # The second verification finds the key in the cache of the native package.
     assert {verify_bytes(*given) for _ in range(2)} == {expected}
@@ -71,7 +71,7 @@ def test_a_library_that_accepts_more_is_not_asked() -> None:
 
 @pytest.mark.slow
 def test_a_quicker_library_is_here_and_is_asked_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert signing._quick(native.library) is not None
+    assert signing._fast_verifier(native.library) is not None
     asked: list[bytes] = []
 
     def refuse(_key: bytes, _signature: bytes, data: bytes) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agentworld_core.peer_scores import LEAST_PATIENCE_MS, PEERS_KEPT, UNKNOWN_PACE, PeerScores
+from agentworld_core.peer_scores import DEFAULT_LATENCY, MAX_SCORED_PEERS, MIN_TIMEOUT_MS, PeerScores
 
 
 def banned_for(scores: PeerScores, now: int) -> int:
@@ -31,7 +31,7 @@ class TestBans:
         scores = PeerScores()
         for _ in range(5):
             scores.ban("p", "head", 0, why="forged")
-        assert scores.trouble("p", 10**6) == (False, False, 0)
+        assert scores.penalty_rank("p", 10**6) == (False, False, 0)
         scores.ban("p", "head", 10**6, why="forged")
         assert banned_for(scores, 10**6) == 10_000
 
@@ -41,10 +41,10 @@ class TestChoice:
         scores = PeerScores()
         scores.ban("banned", "head", 100_000, why="forged")
         scores.ban("was banned", "head", 0, why="forged")
-        scores.unanswered("paused", "get", 100_000, waited_ms=1000, why="silent")
-        scores.answered("good", "get", took_ms=1000)
+        scores.record_failure("paused", "get", 100_000, waited_ms=1000, why="silent")
+        scores.record_response("good", "get", took_ms=1000)
         peers = ["banned", "paused", "was banned", "good"]
-        assert sorted(peers, key=lambda peer: scores.trouble(peer, 100_000)) == [
+        assert sorted(peers, key=lambda peer: scores.penalty_rank(peer, 100_000)) == [
             "good",
             "was banned",
             "paused",
@@ -54,40 +54,40 @@ class TestChoice:
     def test_a_pause_ends_by_itself_or_with_an_answer(self) -> None:
         scores = PeerScores()
         for _ in range(3):
-            scores.unanswered("p", "get", 0, waited_ms=0, why="silent")
-        assert scores.trouble("p", 3900)[1]
-        assert not scores.trouble("p", 4100)[1]
-        scores.answered("p", "get", took_ms=100)
-        assert not scores.trouble("p", 3900)[1]
+            scores.record_failure("p", "get", 0, waited_ms=0, why="silent")
+        assert scores.penalty_rank("p", 3900)[1]
+        assert not scores.penalty_rank("p", 4100)[1]
+        scores.record_response("p", "get", took_ms=100)
+        assert not scores.penalty_rank("p", 3900)[1]
 
     def test_patience_follows_the_answers_of_each_peer_to_each_request(self) -> None:
         scores = PeerScores()
-        unknown = UNKNOWN_PACE.mean_ms + 4 * UNKNOWN_PACE.deviation_ms
-        assert scores.patience_ms("p", "get") == unknown
+        unknown = DEFAULT_LATENCY.mean_ms + 4 * DEFAULT_LATENCY.deviation_ms
+        assert scores.timeout_ms("p", "get") == unknown
         for _ in range(50):
-            scores.answered("p", "get", took_ms=10)
-            scores.answered("p", "get much", took_ms=2000)
-        assert scores.patience_ms("p", "get") == LEAST_PATIENCE_MS
-        assert 2000 <= scores.patience_ms("p", "get much") < 2100
-        assert scores.patience_ms("q", "get") == unknown
+            scores.record_response("p", "get", took_ms=10)
+            scores.record_response("p", "get much", took_ms=2000)
+        assert scores.timeout_ms("p", "get") == MIN_TIMEOUT_MS
+        assert 2000 <= scores.timeout_ms("p", "get much") < 2100
+        assert scores.timeout_ms("q", "get") == unknown
 
     def test_waiting_in_vain_makes_patience_longer_until_there_is_an_answer(self) -> None:
         scores = PeerScores()
-        scores.answered("p", "get", took_ms=10)
-        scores.unanswered("p", "get", 0, waited_ms=0, why="the connection broke")
-        assert scores.patience_ms("p", "get") == LEAST_PATIENCE_MS
+        scores.record_response("p", "get", took_ms=10)
+        scores.record_failure("p", "get", 0, waited_ms=0, why="the connection broke")
+        assert scores.timeout_ms("p", "get") == MIN_TIMEOUT_MS
         for _ in range(3):
-            before = scores.patience_ms("p", "get")
-            scores.unanswered("p", "get", 0, waited_ms=10_000, why="silent")
-            assert scores.patience_ms("p", "get") > before
-        scores.answered("p", "get", took_ms=10)
-        assert scores.patience_ms("p", "get") == LEAST_PATIENCE_MS
+            before = scores.timeout_ms("p", "get")
+            scores.record_failure("p", "get", 0, waited_ms=10_000, why="silent")
+            assert scores.timeout_ms("p", "get") > before
+        scores.record_response("p", "get", took_ms=10)
+        assert scores.timeout_ms("p", "get") == MIN_TIMEOUT_MS
 
 
 def test_memory_does_not_grow_with_the_number_of_strangers() -> None:
     scores = PeerScores()
-    for number in range(3 * PEERS_KEPT):
+    for number in range(3 * MAX_SCORED_PEERS):
         scores.ban(f"stranger-{number}", "head", number, why="forged")
-    assert len(scores.banned(4000)) == PEERS_KEPT
-    assert scores.is_banned(f"stranger-{3 * PEERS_KEPT - 1}", "head", 4000)
+    assert len(scores.banned(4000)) == MAX_SCORED_PEERS
+    assert scores.is_banned(f"stranger-{3 * MAX_SCORED_PEERS - 1}", "head", 4000)
     assert not scores.is_banned("stranger-0", "head", 4000)

@@ -14,10 +14,10 @@ from agentworld_core.set_reconciliation import (
     LABEL_BYTES,
     MAX_CELLS,
     cells_to_bytes,
-    labels_in,
+    decode_sketch,
     next_size,
-    numbers_in,
     sketch,
+    unpack_integers,
 )
 
 LONGEST = 2_048
@@ -30,8 +30,8 @@ def compare(theirs: set[int], ours: set[int]) -> tuple[set[int], int]:
     sent, own = sketch(theirs, LONGEST), sketch(ours, LONGEST)
     size = 0
     while (size := next_size(size)) <= LONGEST:
-        received = numbers_in(cells_to_bytes(sent[:size]), CELL_BYTES)
-        found = labels_in([one ^ other for one, other in zip(received, own[:size], strict=True)])
+        received = unpack_integers(cells_to_bytes(sent[:size]), CELL_BYTES)
+        found = decode_sketch([one ^ other for one, other in zip(received, own[:size], strict=True)])
         if found is not None:
             return found, size
     raise AssertionError(f"{LONGEST} cells do not show the difference")
@@ -62,10 +62,10 @@ def test_a_longer_sketch_begins_with_the_shorter_one() -> None:
 def test_random_cells_are_never_taken_for_a_difference() -> None:
     chance = random.Random(7)
     for size in (1, 32, 2_000):
-        assert labels_in([chance.getrandbits(96) for _ in range(size)]) is None
+        assert decode_sketch([chance.getrandbits(96) for _ in range(size)]) is None
 
 
 def test_cut_cells_are_refused_and_sketches_have_an_end() -> None:
     with pytest.raises(MalformedEncoding, match="whole numbers of 12 bytes"):
-        numbers_in(b"x" * 13, CELL_BYTES)
+        unpack_integers(b"x" * 13, CELL_BYTES)
     assert next_size(MAX_CELLS) == MAX_CELLS

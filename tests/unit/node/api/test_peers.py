@@ -42,8 +42,8 @@ async def ask(world: MemoryWorld, path: str) -> tuple[int, Any]:
 
 async def test_peers_are_named_with_what_they_did_and_without_their_addresses(world: MemoryWorld) -> None:
     node = world.nodes["v0"].node
-    node.scores.answered(peer_id("g0"), "get_blocks", took_ms=7)
-    node.scores.answered(peer_id("g0"), "get_head", took_ms=3)
+    node.scores.record_response(peer_id("g0"), "get_blocks", took_ms=7)
+    node.scores.record_response(peer_id("g0"), "get_head", took_ms=3)
     node.scores.ban("stranger", "head", monotonic_ms(), why="is forged")
     status, found = await ask(world, "/v1/peers")
     assert (status, found["node_id"], found["peer_id"]) == (200, "v0", peer_id("v0"))

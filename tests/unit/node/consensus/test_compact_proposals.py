@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from agentworld_core.blob_protocol import Contents, GetContents, Pieces, contents_of
+from agentworld_core.blob_protocol import Contents, GetContents, Pieces, build_contents
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.compact_proposals import (
     MAX_FULL_PROPOSAL_BYTES,
@@ -97,7 +97,7 @@ async def it() -> AsyncIterator[Exchange]:
 
 
 async def right(_peer_id: str, payload: bytes) -> bytes:
-    return encode(contents_of(map({content_id(DATA): DATA}.get, decode(GetContents, payload).ids)))
+    return encode(build_contents(map({content_id(DATA): DATA}.get, decode(GetContents, payload).ids)))
 
 
 async def nothing(_peer_id: str, _payload: bytes) -> bytes:

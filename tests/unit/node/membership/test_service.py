@@ -17,7 +17,7 @@ from agentworld_core.ids import protocol, topic
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
 from agentworld_core.membership.revocation import RevocationSet
 from agentworld_core.messages import Directory, Revocation, Revocations
-from agentworld_core.set_reconciliation import CELL_BYTES, CompareSet, SetDifference, labels_in, numbers_in
+from agentworld_core.set_reconciliation import CELL_BYTES, CompareSet, SetDifference, decode_sketch, unpack_integers
 from agentworld_node.ledger.records import REVOCATION
 from agentworld_node.membership import service as membership_module
 from agentworld_node.membership.service import SharedRevocations
@@ -405,7 +405,7 @@ class TestRevocations:
             different = await ask("0" * 64)
             assert different is not None
             assert different.digest == it.keyring.revocations.hash
-            assert labels_in(numbers_in(different.cells, CELL_BYTES)) == {int(LEAKED[:16], 16)}
+            assert decode_sketch(unpack_integers(different.cells, CELL_BYTES)) == {int(LEAKED[:16], 16)}
             fetched = await ask("0" * 64, bytes.fromhex(LEAKED[:16]))
             assert fetched is not None
             assert fetched.items == (encode(statement(LEAKED, "gov")),)

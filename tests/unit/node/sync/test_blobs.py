@@ -11,7 +11,7 @@ import pytest
 
 from agentworld_client.util.clock import monotonic_ms
 from agentworld_core import peer_scores
-from agentworld_core.blob_protocol import DATA_BYTES, MAX_IDS, PIECE_BYTES, Contents, GetContents, Pieces
+from agentworld_core.blob_protocol import MAX_IDS, MAX_RESPONSE_DATA_BYTES, PIECE_BYTES, Contents, GetContents, Pieces
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
 from agentworld_core.hashing import content_id
@@ -175,7 +175,7 @@ class TestWrongPeers:
     async def test_one_that_stalls_keeps_back_one_answer_and_not_the_others(
         self, it: Peers, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(peer_scores, "LEAST_PATIENCE_MS", 5_000)  # before another peer gets the same question
+        monkeypatch.setattr(peer_scores, "MIN_TIMEOUT_MS", 5_000)  # before another peer gets the same question
         me = await it.add("me")
         blob = RNG.randbytes(17 * PIECE_BYTES)
         honest: dict[str, RequestHandler] = {}
@@ -260,7 +260,7 @@ class TestStoring:
         monkeypatch.setattr(ledger, "store_blobs", noted)
         await me.store(by_id(blobs), ledger)
         assert ledger.lacking(by_id(blobs)) == []
-        assert max(sizes) <= DATA_BYTES
+        assert max(sizes) <= MAX_RESPONSE_DATA_BYTES
 
 
 class TestServing:

@@ -14,7 +14,7 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import head_key, membership_key
 from agentworld_core.membership.directory import DirectoryChanges
 from agentworld_core.messages import Directory, GetBlocks, WorldHeadAnnounce
-from agentworld_core.peer_scores import PEERS_KEPT
+from agentworld_core.peer_scores import MAX_SCORED_PEERS
 from agentworld_node.ledger.records import LogStart, StoredDirectory, start_behind
 from agentworld_node.network.interface import Peer
 from agentworld_node.sync import peer_discovery
@@ -203,11 +203,11 @@ class TestWhoGetsAConnection:
             finder.admit()
             for strikes in (1, 2, 3):
                 scores.ban("stranger", "head", monotonic_ms(), why="is forged")
-                for number in range(PEERS_KEPT):
+                for number in range(MAX_SCORED_PEERS):
                     scores.ban(f"invented-{strikes}-{number}", "head", monotonic_ms(), why="is forged")
                 finder.admit()
             assert it.network.connected() == ()
-            for number in range(PEERS_KEPT):
+            for number in range(MAX_SCORED_PEERS):
                 scores.ban(f"invented-{number}", "head", monotonic_ms(), why="is forged")
             finder.admit()
             assert it.network.connected() == (), "its ban has not ended"

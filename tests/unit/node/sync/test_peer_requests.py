@@ -146,7 +146,7 @@ class TestSlowPeers:
         assert (await it.ask())[0] == "a"
         await it.add("b", b"right", seconds=0.02)
         await it.add("a2", b"right", seconds=3)
-        it.asker.scores.answered("a2", ASK, took_ms=1)  # it was the fastest until now
+        it.asker.scores.record_response("a2", ASK, took_ms=1)  # it was the fastest until now
         giver, seconds = await it.ask()
         assert (giver, it.asked[-2:]) == ("a", ["a2", "a"])
         assert seconds < 0.3
