@@ -1,1 +1,1 @@
-"""Alerts: what raises one, when it is told again, and when dead letters are sent again."""
+"""Alerting logic: when alerts are raised, repeated and resolved, and when dead letters are redelivered."""

@@ -1,6 +1,7 @@
-"""Commands to a node about its alerts and dead letters, signed with one of the node's own keys.
+"""Signed commands that make a node redeliver or drop its dead letters, or test its alert sinks.
 
-Who holds the keys of a node may command it: the operator, the supervisor, and whoever may read the node's folder.
+A command must be signed with one of the target node's own keys. It can therefore come from the operator, the
+supervisor, or any user who can read the node's keys from its directory.
 """
 
 from __future__ import annotations
@@ -16,20 +17,23 @@ from agentworld_core.signing import verify
 
 REPLAY, DROP, TEST = 1, 2, 3
 VALID_MS = 60_000
-"""How far ahead the expiry of a command may lie."""
+"""The lifetime that senders give a command.
+
+Nodes accept an expiry up to twice as far ahead, to allow for clock skew.
+"""
 
 
 @message(78, "alerts_command")
 class AlertsCommand:
-    """An order to replay or to drop dead letters, or to test the sinks; void from the expiry on."""
+    """A command to replay or drop a node's dead letters, or to test its alert sinks. It is valid until it expires."""
 
     world_id: Id
-    node_id: Id  #: node that shall do it
+    node_id: Id  #: node that must execute the command
     action: U64  #: 1 replay, 2 drop, 3 test
-    letters: Annotated[tuple[U64, ...], items_up_to(1024)]  #: numbers of dead letters; none for all that are due
-    term: U64  #: term of the replay lease; 0 for a person, whom neither lease nor interval binds
-    last_ms: I64  #: latest run that the sender knows
-    prefer_capacity_evicted: bool  #: whose turn it is after that run
+    letters: Annotated[tuple[U64, ...], items_up_to(1024)]  #: numbers of the dead letters; empty for all that are due
+    term: U64  #: term of the replay lease; 0 for a manual command, which ignores the lease and the interval
+    last_ms: I64  #: time of the latest redelivery run that the sender knows of
+    prefer_capacity_evicted: bool  #: whether the run after that one starts with a letter evicted for capacity
     expires_at_ms: I64
     key_id: KeyId
     signature: Signature
@@ -44,7 +48,11 @@ def check_command(
     highest_term: int,
     now_ms: int,
 ) -> None:
-    """Raises a typed error unless the node must obey: the command is for it, signed with its key, and of this time."""
+    """Verify that a command is addressed to this node, signed with one of its valid keys, and not expired.
+
+    ``highest_term`` is the highest term of the replay lease that the node has seen. A command from an older term is
+    rejected. Raises an AgentWorldError if any check fails.
+    """
     if command.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=command.world_id)
     if command.node_id != node_id:
@@ -59,5 +67,5 @@ def check_command(
             "is over, or too far ahead", field="expires_at_ms", value=command.expires_at_ms, remedy=remedy
         )
     if 0 < command.term < highest_term:
-        # A coordinator that stood still and came back: another one has taken its lease.
+        # Fencing: this coordinator stalled and then resumed, and another one has acquired the lease in the meantime.
         raise StateMismatch(f"a coordinator of term {highest_term} has taken over", field="term", value=command.term)

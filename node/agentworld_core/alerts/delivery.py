@@ -1,4 +1,8 @@
-"""Delivery of alerts: what may become of one, and the pauses between attempts."""
+"""Alert delivery counters, and the backoff between delivery attempts.
+
+A *letter* is one alert queued for one sink. A letter that cannot be delivered becomes a *dead letter*, which is stored
+until it is redelivered or dropped.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,15 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.delivery_spec import DeliverySpec
 
 RETRY_LIMIT, CAPACITY = "retry_limit_exceeded", "capacity_evicted"
-"""Why an alert became a dead letter: every attempt failed, or too many alerts were waiting."""
+"""The reasons for a dead letter: all delivery attempts failed, or too many letters were waiting."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Counters:
-    """What became of all letters, one for each alert and sink: accepted = delivered + waiting + dead + dropped.
+    """Delivery statistics, counted in letters (one per alert and sink).
 
-    ``suppressed`` counts what was found again and not told.
+    The invariant is accepted = delivered + waiting + dead + dropped. ``failed`` counts failed attempts, and
+    ``suppressed`` counts repeated findings that raised no alert.
     """
 
     accepted: int = 0
@@ -30,34 +35,35 @@ class Counters:
 
     @property
     def dead(self) -> int:
-        """The dead letters of now."""
+        """The current number of dead letters."""
         return self.retry_limit_exceeded + self.capacity_evicted
 
     @property
     def dropped(self) -> int:
-        """All letters that were deleted undelivered."""
+        """The number of letters that were deleted without being delivered."""
         return self.dropped_by_request + self.dropped_for_room
 
     @property
     def outcomes(self) -> dict[str, int]:
-        """What only grows."""
+        """The monotonically increasing counters, by name."""
         names = ("accepted", "delivered", "failed", "replayed", "dropped_by_request", "dropped_for_room")
         return {name: getattr(self, name) for name in names}
 
     @property
     def died(self) -> int:
-        """How often a letter died: each was replayed or dropped since, or is still there."""
+        """The total number of times that a letter became a dead letter, including those since replayed or dropped."""
         return self.dead + self.replayed + self.dropped
 
     @property
     def attempted(self) -> int:
-        """All attempts."""
+        """The total number of delivery attempts, successful or not."""
         return self.delivered + self.failed
 
 
 def pause_ms(failures: int, spec: DeliverySpec, *, chance: float) -> int:
-    """Returns how long to wait after so many failures in a row, by exponential backoff with full jitter.
+    """Return the delay before the next delivery attempt, using exponential backoff with full jitter.
 
-    ``chance`` lies between 0 and 1: receivers that come back are not met by all senders at once.
+    ``failures`` is the number of consecutive failures. ``jitter`` is a random number between 0 and 1, which keeps all
+    senders from retrying at the same moment when a receiver recovers.
     """
     return round(chance * backoff_delay(failures, initial=spec.backoff_ms, maximum=spec.max_backoff_ms))

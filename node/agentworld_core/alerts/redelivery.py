@@ -1,7 +1,11 @@
-"""Redelivery of dead letters: when a node's letters are due, which ones, and what the advisor makes of it.
+"""Redelivery of dead letters: when the next run is due, which letters it takes, and adaptive tuning of its size.
 
-A record says when a node last sent some again, and whose turn is next. The node keeps it, and the World's status shows
-it; where both differ the later one counts, so that a status that is lost, edited or restored causes no burst.
+A dead letter has either exhausted its retries or was evicted from a full queue. Each run takes letters of both kinds,
+so that neither kind starves.
+
+A record holds the time of a node's last run and which kind goes first in the next one. The node stores the record, and
+the World's status has a copy. If they differ, the later one wins, so that a lost, edited or restored status cannot
+cause a burst of runs.
 """
 
 from __future__ import annotations
@@ -19,7 +23,11 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, kw_only=True)
 class RedeliveryRecord:
-    """The latest run of one node, and the highest term of a coordinator; ``last_ms`` 0 stands for none."""
+    """The redelivery state of one node.
+
+    ``last_ms`` is the time of its last run, or 0 if there was none. ``prefer_capacity_evicted`` makes the next run
+    start with an evicted letter. ``term`` is the highest term of the replay lease that the node has seen.
+    """
 
     last_ms: int = 0
     prefer_capacity_evicted: bool = False
@@ -28,46 +36,62 @@ class RedeliveryRecord:
 
 @dataclass(frozen=True, kw_only=True)
 class RedeliveryPolicy:
-    """How many letters a run takes, and after how many that ran out of attempts an evicted one gets its turn."""
+    """The limits of a redelivery run.
+
+    A run takes at most ``max_per_run`` letters. After ``max_streak`` consecutive letters that exhausted their retries,
+    it takes one that was evicted from a full queue.
+    """
 
     max_per_run: int
     max_streak: int
 
 
 def later(first: RedeliveryRecord, second: RedeliveryRecord, *, now_ms: int) -> RedeliveryRecord:
-    """Returns the record that counts; one from the future is a wrong clock's, and stops nothing."""
+    """Return the record with the more recent run.
+
+    A record dated in the future comes from a wrong clock. It is ignored so that it cannot block redelivery, and if both
+    are, the result is an empty record.
+    """
     known = [record for record in (first, second) if record.last_ms <= now_ms]
     return max(known, key=lambda record: record.last_ms, default=RedeliveryRecord())
 
 
 def next_run_ms(record: RedeliveryRecord, spec: RedeliverySpec, *, dead: int) -> int | None:
-    """Returns when the next run is due, None while there are no dead letters or runs are suspended."""
+    """Return the time when the next redelivery run is due, or None if runs are suspended or ``dead`` is 0.
+
+    ``dead`` is the current number of dead letters.
+    """
     return None if spec.suspend or not dead else record.last_ms + spec.interval_ms
 
 
 def fair_choice(
     policy: RedeliveryPolicy, retry_limit: Sequence[_T], capacity: Sequence[_T], *, prefer_capacity_evicted: bool
 ) -> tuple[list[_T], bool]:
-    """Returns the letters to send again, in order, and whether the next run begins with one that was evicted.
+    """Choose the dead letters for one redelivery run, interleaving the two kinds so that neither starves.
 
-    Both lists are sorted; each holds one letter more than the run takes, when there are so many.
+    ``retry_limit`` holds the letters that exhausted their retries, and ``capacity`` those evicted from a full queue.
+    Both must be sorted, and should have one letter more than a run takes if there are that many, so that we can tell
+    whether any remain.
+
+    Returns the chosen letters in order, and whether the next run should start with an evicted letter.
     """
     taken: list[_T] = []
     first, second = list(reversed(retry_limit)), list(reversed(capacity))
     streak, prefer, evicted_taken = 0, prefer_capacity_evicted, False
     while len(taken) < policy.max_per_run and (first or second):
-        # An evicted letter is taken when it is its turn: promised by the last run, or after a streak of the others.
+        # Take an evicted letter if the last run owed it a turn, if no others are left, or after a streak of others.
         if second and (prefer or not first or streak >= policy.max_streak):
             taken.append(second.pop())
             streak, prefer, evicted_taken = 0, False, True
         else:
             taken.append(first.pop())
             streak += 1
-    # Where nothing found room nobody had a turn.
+    # If this run took no letters, the preference carries over to the next run.
     return taken, (bool(second) and not evicted_taken) if taken else prefer
 
 
-# Advisor: follows backlog and results with the policy, in small steps, and goes back to what worked.
+# Adaptive tuning. The policy follows the backlog and the failure rate in small steps. If many deliveries fail, it
+# reverts to the last policy that worked.
 
 COOLDOWN_MS = 30_000
 RUN_STEP, STREAK_STEP = 16, 1
@@ -75,7 +99,11 @@ RUN_STEP, STREAK_STEP = 16, 1
 
 @dataclass(frozen=True, kw_only=True)
 class Advice:
-    """The active policy, the last one that worked, what the advisor did when, and the counters at its last look."""
+    """The state of the adaptive tuning of the redelivery policy.
+
+    ``active`` is the policy in use, and ``stable`` the last one that worked well. ``seen`` holds the counters at the
+    previous evaluation. ``changed_ms`` and ``decision`` are the time and the explanation of the last change.
+    """
 
     active: RedeliveryPolicy
     stable: RedeliveryPolicy
@@ -85,25 +113,28 @@ class Advice:
 
 
 def advise(before: Advice, now: Counters, *, limit: int, now_ms: int) -> Advice:
-    """Returns the next advice by what has happened since the last look; no run takes more than ``limit`` letters."""
+    """Adapt the redelivery policy to the backlog and to the delivery results since the previous evaluation.
+
+    The policy changes at most once per ``COOLDOWN_MS``. ``limit`` caps the number of letters per run.
+    """
     seen, size, streak = before.seen, before.active.max_per_run, before.active.max_streak
     attempted, failed, died = now.attempted - seen.attempted, now.failed - seen.failed, now.died - seen.died
-    failing, dying = (part * 1000 // attempted if attempted else 0 for part in (failed, died))  # in thousandths
+    failing, dying = (part * 1000 // attempted if attempted else 0 for part in (failed, died))  # per mille
     backlog, healthy = now.waiting + now.dead, attempted >= 4 and not failed and not died
     stable = before.active if healthy and backlog <= size else before.stable
     before = dataclasses.replace(before, stable=stable, seen=now)
     if 0 <= now_ms - before.changed_ms < COOLDOWN_MS:
         return before
     if attempted >= 8 and (failing >= 450 or dying >= 300):
-        # 1. When much fails, back to what worked.
+        # 1. Many deliveries fail, so revert to the last policy that worked.
         wanted, why = stable, f"{failed} of {attempted} attempts failed"
     else:
-        # 2. Larger runs while much waits, smaller ones when all is well.
+        # 2. Grow the runs while the backlog is large, and shrink them when it is small and deliveries succeed.
         if backlog > 2 * size or now.retry_limit_exceeded > size:
             size += min(max(size, 2) // 2, RUN_STEP)
         elif healthy and not now.waiting and backlog <= max(size // 2, 1):
             size -= 1
-        # 3. Evicted letters have their turn sooner while many die, and later while the others are far more.
+        # 3. Take evicted letters more often while many letters die, and less often while they are a small minority.
         if now.capacity_evicted and dying >= 250:
             streak -= STREAK_STEP
         elif 0 < 2 * now.capacity_evicted < now.retry_limit_exceeded and failing <= 350:

@@ -1,4 +1,8 @@
-"""Alert rules: each finding raises an alert once, repeats it ever more rarely, and ends with a resolution."""
+"""Alert rules: turn findings into alerts, with deduplication, repetition and resolution.
+
+A new finding raises an alert immediately. While the problem lasts, the alert repeats at doubling intervals. Once the
+finding has been absent for a whole window, a final alert reports that the problem is resolved.
+"""
 
 from __future__ import annotations
 
@@ -13,21 +17,22 @@ from agentworld_core.manifests.delivery_spec import AlertsSpec
 WARN, CRITICAL = "warn", "critical"
 _RANK = (WARN, CRITICAL)
 LONGEST_SILENCE_MS = 4 * 3_600_000
-"""However long something lasts, it is repeated after so much, or after the window when that is longer."""
+"""The maximum interval between repetitions of an alert, unless the configured window is longer."""
 
 EVENT_HOLDS_MS = 7 * 24 * 3_600_000
-"""So long an event counts as a problem, since nobody can say when it is over."""
+"""A one-time event has no observable end, so its alert is considered active for this long."""
 
 Subject = tuple[str, str]
-"""Whom an alert is about, a node or the world, and its code."""
+"""The key by which alerts are deduplicated: the id of the affected node or world, and the alert code."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """Something that is wrong now; ``found_ms`` moves when it was found again.
+    """A problem that a node currently observes. ``found_ms`` changes each time the problem is detected again.
 
-    It is 0 for an event, such as a proof of two votes: that is never over, so it is neither repeated nor resolved.
-    With ``quiet`` another node tells of it, and this one only of the end of what it has told itself.
+    ``found_ms`` is 0 for a one-time event, such as evidence of double signing, whose alert is neither repeated nor
+    resolved. ``quiet`` means that another node reports this problem. This node then raises no alert, but still resolves
+    one that it raised earlier.
     """
 
     node_id: str
@@ -40,7 +45,7 @@ class Finding:
 
 @dataclass(frozen=True, kw_only=True)
 class Alert:
-    """One message about a finding, or with ``resolved`` about its end."""
+    """A notification about a problem or, if ``resolved`` is set, about its end."""
 
     world_id: str
     node_id: str
@@ -51,25 +56,28 @@ class Alert:
     raised_ms: int
     resolved: bool = False
     suppressed: int = 0
-    """How often the same was found since the alert before, and not told."""
+    """The number of times that the problem was detected without an alert since the previous alert."""
     until_ms: int = 0
-    """When the problem was seen last, or for an event when it counts as over; 0 while nobody knows."""
+    """When the problem was last seen or, for a one-time event, when its alert expires. 0 if not yet known."""
 
     @property
     def subject(self) -> Subject:
-        """What it is about: of two alerts about the same, the newer one says all that counts."""
+        """The deduplication key. A newer alert supersedes an older one with the same subject."""
         return self.node_id, self.code
 
     @property
     def alert_id(self) -> str:
-        """The id that stays the same however often the alert is sent, by which receivers know a duplicate."""
+        """An id that is the same for every delivery of this alert, so that receivers can detect duplicates."""
         same = [self.world_id, self.node_id, self.code, self.severity, self.started_ms, self.raised_ms, self.resolved]
         return content_id(encode_value(same))
 
 
 @dataclass(frozen=True, kw_only=True)
 class OpenAlert:
-    """What was last told of a finding that is not over, and how often the same was found since."""
+    """The state of an unresolved problem: the last alert sent, and the number of detections suppressed since then.
+
+    ``found_ms`` and ``quiet`` are copied from its findings. ``seen_ms`` is when it was last among the findings.
+    """
 
     alert: Alert
     found_ms: int
@@ -81,7 +89,11 @@ class OpenAlert:
 def raise_alerts(
     found: Iterable[Finding], known: Mapping[Subject, OpenAlert], *, world_id: str, now_ms: int, window_ms: int
 ) -> tuple[list[Alert], dict[Subject, OpenAlert]]:
-    """Returns the alerts to send now, and what is open afterwards."""
+    """Compare the current findings with the open alerts, and return the alerts to send and the new open alerts.
+
+    ``window_ms`` is both the minimum interval between repetitions, and the time for which a problem must be absent
+    before it is resolved.
+    """
     alerts: list[Alert] = []
     still: dict[Subject, OpenAlert] = {}
 
@@ -108,7 +120,7 @@ def raise_alerts(
                 still[subject] = dataclasses.replace(before, seen_ms=now_ms, quiet=True)
             continue
         if before is None:
-            # 1. What is new is told at once.
+            # 1. Report a new problem immediately.
             still[subject] = tell(finding)
             continue
         worse = _RANK.index(finding.severity) > _RANK.index(before.alert.severity)
@@ -116,10 +128,10 @@ def raise_alerts(
         lasted_ms = min(before.alert.raised_ms - before.alert.started_ms, LONGEST_SILENCE_MS)
         silence_ms = window_ms and max(window_ms, lasted_ms)
         if worse or ((again or before.suppressed) and _is_over(before.alert.raised_ms, now_ms, silence_ms)):
-            # 2. What got worse is told at once; what was found again, after a window and then each time twice as late.
+            # 2. Report a higher severity immediately. Repeat an alert after one window, then at doubling intervals.
             still[subject] = tell(finding, started_ms=before.alert.started_ms, suppressed=before.suppressed)
         else:
-            # 3. All else is only counted.
+            # 3. Otherwise only count the detection.
             suppressed = before.suppressed + again
             still[subject] = dataclasses.replace(
                 before, found_ms=finding.found_ms, seen_ms=now_ms, suppressed=suppressed, quiet=False
@@ -128,7 +140,7 @@ def raise_alerts(
         if subject in still:
             continue
         if not item.found_ms or not _is_over(item.seen_ms, now_ms, window_ms):
-            # 4. What comes and goes stays open: it is over when a whole window has passed without it.
+            # 4. Resolve a problem only after a whole window without it, so that a flapping one stays open.
             still[subject] = item
         else:
             ended = dataclasses.replace(
@@ -139,7 +151,7 @@ def raise_alerts(
 
 
 def _is_over(since_ms: int, now_ms: int, window_ms: int) -> bool:
-    # A clock that was set back must not silence anything until it has caught up.
+    # If the clock was set back, treat the window as elapsed. Otherwise alerts would be muted until it caught up.
     return not 0 <= now_ms - since_ms < window_ms
 
 
@@ -152,7 +164,12 @@ def comparison_findings(
     diverged: Sequence[str],
     silent: Sequence[str] = (),
 ) -> list[Finding]:
-    """Returns what a comparison by a node has found of others: who knew other revocations, was silent, or another."""
+    """Return the findings from a node's comparison of its revoked keys with those of other members.
+
+    ``rejected`` are the members whose checkpoints had invalid signatures, ``diverged`` those with a different set of
+    revoked keys, and ``silent`` those that did not respond. The first two are reported only if their number reaches the
+    threshold in ``spec``.
+    """
     found = []
     if len(rejected) >= spec.critical_rejected:
         says = "checkpoints in the name of {} were refused: their signatures do not count"

@@ -1,4 +1,8 @@
-"""Names of sinks: what waits for a receiver reaches it as long as the World names it, wherever in the list."""
+"""Stable names for alert sinks.
+
+Letters are queued under the name of their sink. Stable names ensure that they still reach the right receiver after the
+World's list of sinks has been reordered or edited.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +10,21 @@ from collections.abc import Mapping
 from itertools import count
 
 Seat = tuple[str, str]
-"""The place of a sink among those of its kind, such as ``webhook-2``, empty once it has gone; and its address."""
+"""A sink's position among the sinks of its kind (such as ``webhook-2``; empty if it was removed), and its address."""
 
+# Remember the names of this many removed sinks, in case they are configured again.
 MOST_GONE = 64
 
 
 def name_sinks(now: Mapping[str, str], before: Mapping[str, Seat]) -> dict[str, Seat]:
-    """Returns the sinks of now by name, in their order, and then those that went; ``now`` has addresses by place.
+    """Assign a stable name to each configured sink, and return the position and address of each sink by name.
 
-    1. An address keeps its name, also when it comes back.
-    2. What stands in the place of one that went has its name: the address was corrected.
-    3. All others get names that nobody has had.
+    ``addresses`` maps the position of each configured sink to its address, and ``previous`` is the previous result. The
+    result lists the configured sinks in order, followed by the removed ones. These rules apply in turn:
+
+    1. A known address keeps its name, even if it was removed in between.
+    2. A new address at the position of a removed sink inherits its name, because this is likely a correction.
+    3. Every other sink gets an unused name.
     """
     names: dict[str, str] = {}
     left = dict(before)
