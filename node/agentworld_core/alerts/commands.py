@@ -16,7 +16,7 @@ from agentworld_core.messages import Directory
 from agentworld_core.signing import verify
 
 REPLAY, DROP, TEST = 1, 2, 3
-VALID_MS = 60_000
+COMMAND_LIFETIME_MS = 60_000
 """The lifetime that senders give a command.
 
 Nodes accept an expiry up to twice as far ahead, to allow for clock skew.
@@ -61,7 +61,7 @@ def check_command(
     if command.key_id in revoked_key_ids:
         raise KeyRevoked("is revoked", field="key_id", value=command.key_id)
     verify(command, key.public_key)
-    if not now_ms < command.expires_at_ms <= now_ms + 2 * VALID_MS:
+    if not now_ms < command.expires_at_ms <= now_ms + 2 * COMMAND_LIFETIME_MS:
         remedy = "send it again, and see that the clocks are right"
         raise InvalidField(
             "is over, or too far ahead", field="expires_at_ms", value=command.expires_at_ms, remedy=remedy

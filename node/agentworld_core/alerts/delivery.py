@@ -60,10 +60,10 @@ class Counters:
         return self.delivered + self.failed
 
 
-def pause_ms(failures: int, spec: DeliverySpec, *, chance: float) -> int:
+def retry_delay_ms(failures: int, spec: DeliverySpec, *, jitter: float) -> int:
     """Return the delay before the next delivery attempt, using exponential backoff with full jitter.
 
     ``failures`` is the number of consecutive failures. ``jitter`` is a random number between 0 and 1, which keeps all
     senders from retrying at the same moment when a receiver recovers.
     """
-    return round(chance * backoff_delay(failures, initial=spec.backoff_ms, maximum=spec.max_backoff_ms))
+    return round(jitter * backoff_delay(failures, initial=spec.backoff_ms, maximum=spec.max_backoff_ms))

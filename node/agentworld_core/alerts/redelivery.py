@@ -46,14 +46,14 @@ class RedeliveryPolicy:
     max_streak: int
 
 
-def later(first: RedeliveryRecord, second: RedeliveryRecord, *, now_ms: int) -> RedeliveryRecord:
+def latest_record(first: RedeliveryRecord, second: RedeliveryRecord, *, now_ms: int) -> RedeliveryRecord:
     """Return the record with the more recent run.
 
     A record dated in the future comes from a wrong clock. It is ignored so that it cannot block redelivery, and if both
     are, the result is an empty record.
     """
-    known = [record for record in (first, second) if record.last_ms <= now_ms]
-    return max(known, key=lambda record: record.last_ms, default=RedeliveryRecord())
+    plausible = [record for record in (first, second) if record.last_ms <= now_ms]
+    return max(plausible, key=lambda record: record.last_ms, default=RedeliveryRecord())
 
 
 def next_run_ms(record: RedeliveryRecord, spec: RedeliverySpec, *, dead: int) -> int | None:
@@ -64,7 +64,7 @@ def next_run_ms(record: RedeliveryRecord, spec: RedeliverySpec, *, dead: int) ->
     return None if spec.suspend or not dead else record.last_ms + spec.interval_ms
 
 
-def fair_choice(
+def choose_letters(
     policy: RedeliveryPolicy, retry_limit: Sequence[_T], capacity: Sequence[_T], *, prefer_capacity_evicted: bool
 ) -> tuple[list[_T], bool]:
     """Choose the dead letters for one redelivery run, interleaving the two kinds so that neither starves.
@@ -75,19 +75,19 @@ def fair_choice(
 
     Returns the chosen letters in order, and whether the next run should start with an evicted letter.
     """
-    taken: list[_T] = []
-    first, second = list(reversed(retry_limit)), list(reversed(capacity))
-    streak, prefer, evicted_taken = 0, prefer_capacity_evicted, False
-    while len(taken) < policy.max_per_run and (first or second):
+    chosen: list[_T] = []
+    exhausted, evicted = list(reversed(retry_limit)), list(reversed(capacity))
+    streak, prefer_evicted, evicted_taken = 0, prefer_capacity_evicted, False
+    while len(chosen) < policy.max_per_run and (exhausted or evicted):
         # Take an evicted letter if the last run owed it a turn, if no others are left, or after a streak of others.
-        if second and (prefer or not first or streak >= policy.max_streak):
-            taken.append(second.pop())
-            streak, prefer, evicted_taken = 0, False, True
+        if evicted and (prefer_evicted or not exhausted or streak >= policy.max_streak):
+            chosen.append(evicted.pop())
+            streak, prefer_evicted, evicted_taken = 0, False, True
         else:
-            taken.append(first.pop())
+            chosen.append(exhausted.pop())
             streak += 1
     # If this run took no letters, the preference carries over to the next run.
-    return taken, (bool(second) and not evicted_taken) if taken else prefer
+    return chosen, (bool(evicted) and not evicted_taken) if chosen else prefer_evicted
 
 
 # Adaptive tuning. The policy follows the backlog and the failure rate in small steps. If many deliveries fail, it
@@ -112,36 +112,40 @@ class Advice:
     decision: str = ""
 
 
-def advise(before: Advice, now: Counters, *, limit: int, now_ms: int) -> Advice:
+def advise(advice: Advice, counters: Counters, *, limit: int, now_ms: int) -> Advice:
     """Adapt the redelivery policy to the backlog and to the delivery results since the previous evaluation.
 
     The policy changes at most once per ``COOLDOWN_MS``. ``limit`` caps the number of letters per run.
     """
-    seen, size, streak = before.seen, before.active.max_per_run, before.active.max_streak
-    attempted, failed, died = now.attempted - seen.attempted, now.failed - seen.failed, now.died - seen.died
-    failing, dying = (part * 1000 // attempted if attempted else 0 for part in (failed, died))  # per mille
-    backlog, healthy = now.waiting + now.dead, attempted >= 4 and not failed and not died
-    stable = before.active if healthy and backlog <= size else before.stable
-    before = dataclasses.replace(before, stable=stable, seen=now)
-    if 0 <= now_ms - before.changed_ms < COOLDOWN_MS:
-        return before
-    if attempted >= 8 and (failing >= 450 or dying >= 300):
+    seen, run_size, streak = advice.seen, advice.active.max_per_run, advice.active.max_streak
+    attempted, failed, died = (
+        counters.attempted - seen.attempted,
+        counters.failed - seen.failed,
+        counters.died - seen.died,
+    )
+    failure_rate, death_rate = (part * 1000 // attempted if attempted else 0 for part in (failed, died))  # per mille
+    backlog, healthy = counters.waiting + counters.dead, attempted >= 4 and not failed and not died
+    stable = advice.active if healthy and backlog <= run_size else advice.stable
+    advice = dataclasses.replace(advice, stable=stable, seen=counters)
+    if 0 <= now_ms - advice.changed_ms < COOLDOWN_MS:
+        return advice
+    if attempted >= 8 and (failure_rate >= 450 or death_rate >= 300):
         # 1. Many deliveries fail, so revert to the last policy that worked.
-        wanted, why = stable, f"{failed} of {attempted} attempts failed"
+        policy, reason = stable, f"{failed} of {attempted} attempts failed"
     else:
         # 2. Grow the runs while the backlog is large, and shrink them when it is small and deliveries succeed.
-        if backlog > 2 * size or now.retry_limit_exceeded > size:
-            size += min(max(size, 2) // 2, RUN_STEP)
-        elif healthy and not now.waiting and backlog <= max(size // 2, 1):
-            size -= 1
+        if backlog > 2 * run_size or counters.retry_limit_exceeded > run_size:
+            run_size += min(max(run_size, 2) // 2, RUN_STEP)
+        elif healthy and not counters.waiting and backlog <= max(run_size // 2, 1):
+            run_size -= 1
         # 3. Take evicted letters more often while many letters die, and less often while they are a small minority.
-        if now.capacity_evicted and dying >= 250:
+        if counters.capacity_evicted and death_rate >= 250:
             streak -= STREAK_STEP
-        elif 0 < 2 * now.capacity_evicted < now.retry_limit_exceeded and failing <= 350:
+        elif 0 < 2 * counters.capacity_evicted < counters.retry_limit_exceeded and failure_rate <= 350:
             streak += STREAK_STEP
-        wanted = RedeliveryPolicy(max_per_run=min(max(size, 1), limit), max_streak=max(streak, 1))
-        why = f"{backlog} alerts and letters wait"
-    if wanted == before.active:
-        return before
-    says = f"{wanted.max_per_run} a run, streak {wanted.max_streak}: {why}"
-    return dataclasses.replace(before, active=wanted, changed_ms=now_ms, decision=says)
+        policy = RedeliveryPolicy(max_per_run=min(max(run_size, 1), limit), max_streak=max(streak, 1))
+        reason = f"{backlog} alerts and letters wait"
+    if policy == advice.active:
+        return advice
+    decision = f"{policy.max_per_run} a run, streak {policy.max_streak}: {reason}"
+    return dataclasses.replace(advice, active=policy, changed_ms=now_ms, decision=decision)

@@ -15,11 +15,11 @@ from agentworld_core.hashing import content_id
 from agentworld_core.manifests.delivery_spec import AlertsSpec
 
 WARN, CRITICAL = "warn", "critical"
-_RANK = (WARN, CRITICAL)
-LONGEST_SILENCE_MS = 4 * 3_600_000
+_SEVERITY_ORDER = (WARN, CRITICAL)
+MAX_REPEAT_INTERVAL_MS = 4 * 3_600_000
 """The maximum interval between repetitions of an alert, unless the configured window is longer."""
 
-EVENT_HOLDS_MS = 7 * 24 * 3_600_000
+EVENT_ALERT_LIFETIME_MS = 7 * 24 * 3_600_000
 """A one-time event has no observable end, so its alert is considered active for this long."""
 
 Subject = tuple[str, str]
@@ -87,7 +87,7 @@ class OpenAlert:
 
 
 def raise_alerts(
-    found: Iterable[Finding], known: Mapping[Subject, OpenAlert], *, world_id: str, now_ms: int, window_ms: int
+    findings: Iterable[Finding], open_alerts: Mapping[Subject, OpenAlert], *, world_id: str, now_ms: int, window_ms: int
 ) -> tuple[list[Alert], dict[Subject, OpenAlert]]:
     """Compare the current findings with the open alerts, and return the alerts to send and the new open alerts.
 
@@ -95,9 +95,9 @@ def raise_alerts(
     before it is resolved.
     """
     alerts: list[Alert] = []
-    still: dict[Subject, OpenAlert] = {}
+    still_open: dict[Subject, OpenAlert] = {}
 
-    def tell(finding: Finding, *, started_ms: int = now_ms, suppressed: int = 0) -> OpenAlert:
+    def emit(finding: Finding, *, started_ms: int = now_ms, suppressed: int = 0) -> OpenAlert:
         alert = Alert(
             world_id=world_id,
             node_id=finding.node_id,
@@ -107,50 +107,56 @@ def raise_alerts(
             started_ms=started_ms,
             raised_ms=now_ms,
             suppressed=suppressed,
-            until_ms=0 if finding.found_ms else started_ms + EVENT_HOLDS_MS,
+            until_ms=0 if finding.found_ms else started_ms + EVENT_ALERT_LIFETIME_MS,
         )
         alerts.append(alert)
         return OpenAlert(alert=alert, found_ms=finding.found_ms, seen_ms=now_ms)
 
-    for finding in found:
+    for finding in findings:
         subject = (finding.node_id, finding.code)
-        before = known.get(subject)
+        previous = open_alerts.get(subject)
         if finding.quiet:
-            if before is not None:
-                still[subject] = dataclasses.replace(before, seen_ms=now_ms, quiet=True)
+            if previous is not None:
+                still_open[subject] = dataclasses.replace(previous, seen_ms=now_ms, quiet=True)
             continue
-        if before is None:
+        if previous is None:
             # 1. Report a new problem immediately.
-            still[subject] = tell(finding)
+            still_open[subject] = emit(finding)
             continue
-        worse = _RANK.index(finding.severity) > _RANK.index(before.alert.severity)
-        again = finding.found_ms != before.found_ms
-        lasted_ms = min(before.alert.raised_ms - before.alert.started_ms, LONGEST_SILENCE_MS)
-        silence_ms = window_ms and max(window_ms, lasted_ms)
-        if worse or ((again or before.suppressed) and _is_over(before.alert.raised_ms, now_ms, silence_ms)):
+        is_worse = _SEVERITY_ORDER.index(finding.severity) > _SEVERITY_ORDER.index(previous.alert.severity)
+        found_again = finding.found_ms != previous.found_ms
+        lasted_ms = min(previous.alert.raised_ms - previous.alert.started_ms, MAX_REPEAT_INTERVAL_MS)
+        interval_ms = window_ms and max(window_ms, lasted_ms)
+        if is_worse or (
+            (found_again or previous.suppressed) and _has_elapsed(previous.alert.raised_ms, now_ms, interval_ms)
+        ):
             # 2. Report a higher severity immediately. Repeat an alert after one window, then at doubling intervals.
-            still[subject] = tell(finding, started_ms=before.alert.started_ms, suppressed=before.suppressed)
+            still_open[subject] = emit(finding, started_ms=previous.alert.started_ms, suppressed=previous.suppressed)
         else:
             # 3. Otherwise only count the detection.
-            suppressed = before.suppressed + again
-            still[subject] = dataclasses.replace(
-                before, found_ms=finding.found_ms, seen_ms=now_ms, suppressed=suppressed, quiet=False
+            suppressed = previous.suppressed + found_again
+            still_open[subject] = dataclasses.replace(
+                previous, found_ms=finding.found_ms, seen_ms=now_ms, suppressed=suppressed, quiet=False
             )
-    for subject, item in known.items():
-        if subject in still:
+    for subject, open_alert in open_alerts.items():
+        if subject in still_open:
             continue
-        if not item.found_ms or not _is_over(item.seen_ms, now_ms, window_ms):
+        if not open_alert.found_ms or not _has_elapsed(open_alert.seen_ms, now_ms, window_ms):
             # 4. Resolve a problem only after a whole window without it, so that a flapping one stays open.
-            still[subject] = item
+            still_open[subject] = open_alert
         else:
-            ended = dataclasses.replace(
-                item.alert, raised_ms=now_ms, resolved=True, suppressed=item.suppressed, until_ms=item.seen_ms
+            resolution = dataclasses.replace(
+                open_alert.alert,
+                raised_ms=now_ms,
+                resolved=True,
+                suppressed=open_alert.suppressed,
+                until_ms=open_alert.seen_ms,
             )
-            alerts.append(ended)
-    return alerts, still
+            alerts.append(resolution)
+    return alerts, still_open
 
 
-def _is_over(since_ms: int, now_ms: int, window_ms: int) -> bool:
+def _has_elapsed(since_ms: int, now_ms: int, window_ms: int) -> bool:
     # If the clock was set back, treat the window as elapsed. Otherwise alerts would be muted until it caught up.
     return not 0 <= now_ms - since_ms < window_ms
 
@@ -170,15 +176,15 @@ def comparison_findings(
     revoked keys, and ``silent`` those that did not respond. The first two are reported only if their number reaches the
     threshold in ``spec``.
     """
-    found = []
+    groups = []
     if len(rejected) >= spec.critical_rejected:
-        says = "checkpoints in the name of {} were refused: their signatures do not count"
-        found.append(("reconcile_rejected", CRITICAL, says, rejected))
+        template = "checkpoints in the name of {} were refused: their signatures do not count"
+        groups.append(("reconcile_rejected", CRITICAL, template, rejected))
     if len(diverged) >= spec.warn_diverged:
-        found.append(("reconcile_diverged", WARN, f"{{}} did not know the same revoked keys as {node_id}", diverged))
-    found.append(("reconcile_silent", WARN, "no answer from {}", silent))
+        groups.append(("reconcile_diverged", WARN, f"{{}} did not know the same revoked keys as {node_id}", diverged))
+    groups.append(("reconcile_silent", WARN, "no answer from {}", silent))
     return [
-        Finding(node_id=name, code=code, severity=severity, message=says.format(name), found_ms=compared_ms)
-        for code, severity, says, names in found
+        Finding(node_id=name, code=code, severity=severity, message=template.format(name), found_ms=compared_ms)
+        for code, severity, template, names in groups
         for name in names
     ]

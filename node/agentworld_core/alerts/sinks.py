@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import count
 
-Seat = tuple[str, str]
+SinkSlot = tuple[str, str]
 """A sink's position among the sinks of its kind (such as ``webhook-2``; empty if it was removed), and its address."""
 
 # Remember the names of this many removed sinks, in case they are configured again.
-MOST_GONE = 64
+MAX_REMOVED_SINKS = 64
 
 
-def name_sinks(now: Mapping[str, str], before: Mapping[str, Seat]) -> dict[str, Seat]:
+def assign_sink_names(addresses: Mapping[str, str], previous: Mapping[str, SinkSlot]) -> dict[str, SinkSlot]:
     """Assign a stable name to each configured sink, and return the position and address of each sink by name.
 
     ``addresses`` maps the position of each configured sink to its address, and ``previous`` is the previous result. The
@@ -27,17 +27,19 @@ def name_sinks(now: Mapping[str, str], before: Mapping[str, Seat]) -> dict[str, 
     3. Every other sink gets an unused name.
     """
     names: dict[str, str] = {}
-    left = dict(before)
+    unmatched = dict(previous)
     for part in (1, 0):
-        for seat in now.items():
-            known = next((name for name, old in left.items() if old[part] == seat[part]), None)
-            if seat[0] not in names and known is not None:
-                names[seat[0]] = known
-                del left[known]
-    for place in now:
-        if place not in names:
-            kind, taken = place.partition("-")[0], {*before, *names.values()}
-            others = (f"{kind}-{number}" for number in count(2))
-            names[place] = place if place not in taken else next(name for name in others if name not in taken)
-    gone = {name: ("", address) for name, (_, address) in list(left.items())[:MOST_GONE]}
-    return {**{names[place]: (place, address) for place, address in now.items()}, **gone}
+        for slot in addresses.items():
+            matching_name = next((name for name, old in unmatched.items() if old[part] == slot[part]), None)
+            if slot[0] not in names and matching_name is not None:
+                names[slot[0]] = matching_name
+                del unmatched[matching_name]
+    for position in addresses:
+        if position not in names:
+            kind, taken = position.partition("-")[0], {*previous, *names.values()}
+            numbered_names = (f"{kind}-{number}" for number in count(2))
+            names[position] = (
+                position if position not in taken else next(name for name in numbered_names if name not in taken)
+            )
+    removed = {name: ("", address) for name, (_, address) in list(unmatched.items())[:MAX_REMOVED_SINKS]}
+    return {**{names[position]: (position, address) for position, address in addresses.items()}, **removed}

@@ -21,9 +21,9 @@ from typing import Any, ParamSpec, TypeVar
 
 from agentworld_client.status import AlertsState, LastAlert, SinkState
 from agentworld_client.util.clock import unix_ms
-from agentworld_core.alerts.delivery import pause_ms
+from agentworld_core.alerts.delivery import retry_delay_ms
 from agentworld_core.alerts.rules import Alert, Finding, OpenAlert, Subject, raise_alerts
-from agentworld_core.alerts.sinks import Seat, name_sinks
+from agentworld_core.alerts.sinks import SinkSlot, assign_sink_names
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.manifests.delivery_spec import RevocationSpec
@@ -58,7 +58,7 @@ class AlertDelivery:
         # Nothing is over because this node was away: a whole window has to pass from now on.
         items = [_open_alert(item, unix_ms()) for item in self.queue.note(RULES) or ()]
         self.open = {item.alert.subject: item for item in items}
-        self._seats: dict[str, Seat] = {
+        self._seats: dict[str, SinkSlot] = {
             name: (place, url) for name, (place, url) in (self.queue.note(SINKS) or {}).items()
         }
         self._spawner = Spawner()
@@ -82,8 +82,8 @@ class AlertDelivery:
         settings = self.settings.content
         return sinks_of(settings.revocation.delivery, secrets=Path(settings.secrets_folder), lease=self.lease)
 
-    def _seats_of(self, found: Mapping[str, Sink]) -> dict[str, Seat]:
-        return name_sinks({place: sink.address for place, sink in found.items()}, self._seats)
+    def _seats_of(self, found: Mapping[str, Sink]) -> dict[str, SinkSlot]:
+        return assign_sink_names({place: sink.address for place, sink in found.items()}, self._seats)
 
     def state(self) -> AlertsState:
         """Returns what the node says of its alerts, without their redelivery."""
@@ -238,12 +238,12 @@ class AlertDelivery:
             log.warning("the sink %s did not take an alert: %s", name, error.message)
         trouble = dataclasses.replace(before, error=error.message)
         if error.closed:
-            wait_ms = max(pause_ms(before.failures + 1, spec, chance=self.chance()), error.retry_after_ms)
+            wait_ms = max(retry_delay_ms(before.failures + 1, spec, jitter=self.chance()), error.retry_after_ms)
             until = asyncio.get_running_loop().time() + wait_ms / 1000
             trouble = _Trouble(error=error.message, failures=before.failures + 1, until=until)
         self._troubles[name] = trouble
         now_ms, attempts = unix_ms(), letter.attempts + 1
-        due_ms = now_ms + pause_ms(attempts, spec, chance=self.chance()) if attempts < spec.max_attempts else None
+        due_ms = now_ms + retry_delay_ms(attempts, spec, jitter=self.chance()) if attempts < spec.max_attempts else None
         await self._insist(self.queue.failed, letter, error.message, due_ms=due_ms, now_ms=now_ms)
         return not error.closed
 

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from agentworld_core.alerts.delivery import CAPACITY, RETRY_LIMIT, Counters
-from agentworld_core.alerts.redelivery import RedeliveryPolicy, RedeliveryRecord, fair_choice
-from agentworld_core.alerts.rules import LONGEST_SILENCE_MS, Alert
+from agentworld_core.alerts.redelivery import RedeliveryPolicy, RedeliveryRecord, choose_letters
+from agentworld_core.alerts.rules import MAX_REPEAT_INTERVAL_MS, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import Busy
 from agentworld_node.storage.errors import QueueDamaged, StorageFailed, StorageFull
@@ -238,10 +238,10 @@ class AlertQueue(SqliteFile):
                 # Half of the room is for each reason, since the choice between them comes only then.
                 most = min(policy.max_per_run + 1, (_room(connection, sink, max_waiting) + 1) // 2)
                 for reason, letters in found.items():
-                    values = (sink, reason, now_ms, LONGEST_SILENCE_MS, interval_ms, most)
+                    values = (sink, reason, now_ms, MAX_REPEAT_INTERVAL_MS, interval_ms, most)
                     letters.extend(connection.execute(query, values))
             turn = record.prefer_capacity_evicted
-            chosen, turn = fair_choice(policy, *map(sorted, found.values()), prefer_capacity_evicted=turn)
+            chosen, turn = choose_letters(policy, *map(sorted, found.values()), prefer_capacity_evicted=turn)
             count = _revive(connection, [number for _, _, number in chosen], sinks, now_ms)
             after = dataclasses.replace(record, last_ms=now_ms, prefer_capacity_evicted=turn)
             _put_note(connection, RECORD, vars(after))

@@ -15,7 +15,14 @@ from agentworld_client.status import AlertsState, ReplayState, SinkState
 from agentworld_client.util.clock import unix_ms
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand, check_command
 from agentworld_core.alerts.delivery import Counters
-from agentworld_core.alerts.redelivery import Advice, RedeliveryPolicy, RedeliveryRecord, advise, later, next_run_ms
+from agentworld_core.alerts.redelivery import (
+    Advice,
+    RedeliveryPolicy,
+    RedeliveryRecord,
+    advise,
+    latest_record,
+    next_run_ms,
+)
 from agentworld_core.alerts.rules import WARN, Alert
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
@@ -99,7 +106,7 @@ class Alerts:
 
     def _latest(self, known: RedeliveryRecord = EVER) -> RedeliveryRecord:
         """Returns the record that counts: this node's, or one that somebody else knows."""
-        return later(self.record, known, now_ms=unix_ms())
+        return latest_record(self.record, known, now_ms=unix_ms())
 
     async def _run(self) -> None:
         while True:

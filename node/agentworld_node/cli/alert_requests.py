@@ -9,7 +9,7 @@ from agentworld_client import keys as key_files
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.status import NodeStatus
 from agentworld_client.util.clock import unix_ms
-from agentworld_core.alerts.commands import VALID_MS, AlertsCommand
+from agentworld_core.alerts.commands import COMMAND_LIFETIME_MS, AlertsCommand
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.membership.directory import find_member
 from agentworld_core.messages import Directory
@@ -65,7 +65,7 @@ async def send_alerts_command(
             term=0,
             last_ms=0,
             prefer_capacity_evicted=False,
-            expires_at_ms=unix_ms() + VALID_MS,
+            expires_at_ms=unix_ms() + COMMAND_LIFETIME_MS,
             key_id=signer.key_id,
             signature=b"",
         )

@@ -7,7 +7,7 @@ from typing import Any
 
 from agentworld_client.status import AlertsState, NodeStatus
 from agentworld_client.util.clock import timestamp
-from agentworld_core.alerts.redelivery import RedeliveryRecord, later, next_run_ms
+from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, next_run_ms
 from agentworld_core.ids import is_id
 from agentworld_core.manifests.statuses import MAX_ALERT_CODE
 from agentworld_core.planning.topology import Topology
@@ -27,7 +27,7 @@ def latest_replay(row: Row, state: AlertsState, *, now_ms: int) -> RedeliveryRec
         prefer_capacity_evicted=row.get("preferCapacityEvicted") is True,
     )
     told = RedeliveryRecord(last_ms=state.replay.last_ms, prefer_capacity_evicted=state.replay.prefer_capacity_evicted)
-    return later(told, shown, now_ms=now_ms + CLOCK_TOLERANCE_MS)
+    return latest_record(told, shown, now_ms=now_ms + CLOCK_TOLERANCE_MS)
 
 
 def redelivery_rows(

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from agentworld_client.status import AlertsState, NodeStatus
 from agentworld_client.util.clock import lease_time
 from agentworld_control import conditions as reasons
-from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
+from agentworld_core.alerts.commands import COMMAND_LIFETIME_MS, REPLAY, AlertsCommand
 from agentworld_core.alerts.redelivery import RedeliveryRecord, next_run_ms
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError
@@ -105,7 +105,7 @@ async def _send_replay_command(
         term=term,
         last_ms=record.last_ms,
         prefer_capacity_evicted=record.prefer_capacity_evicted,
-        expires_at_ms=scope.context.now_ms() + VALID_MS,
+        expires_at_ms=scope.context.now_ms() + COMMAND_LIFETIME_MS,
         key_id=signer.key_id,
         signature=b"",
     )

@@ -121,7 +121,7 @@ def all_delivered(path: Path) -> bool:
 def main(path: Path, url: str) -> None:
     """Begins one life after the other."""
     delivery.LOOK_SECONDS = service.LOOK_SECONDS = 0.01
-    queue.LONGEST_SILENCE_MS = 1000  # what was refused for minutes is not to wait for minutes more
+    queue.MAX_REPEAT_INTERVAL_MS = 1000  # what was refused for minutes is not to wait for minutes more
     logging.disable()
     rng = random.Random(14)
     while not all_delivered(path):

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from agentworld_client.util.clock import unix_ms
-from agentworld_core.alerts.commands import REPLAY, VALID_MS, AlertsCommand
+from agentworld_core.alerts.commands import COMMAND_LIFETIME_MS, REPLAY, AlertsCommand
 from agentworld_core.alerts.delivery import CAPACITY, RETRY_LIMIT
 from agentworld_core.alerts.redelivery import RedeliveryRecord
 from agentworld_core.alerts.rules import WARN, Alert, Finding, OpenAlert, Subject
@@ -239,7 +239,7 @@ class Coordinator:
             term=term,
             last_ms=known.last_ms,
             prefer_capacity_evicted=known.prefer_capacity_evicted,
-            expires_at_ms=unix_ms() + VALID_MS,
+            expires_at_ms=unix_ms() + COMMAND_LIFETIME_MS,
             key_id=signer.key_id,
             signature=b"",
         )

@@ -320,7 +320,7 @@ def replay_by_attempts_alone(patch: pytest.MonkeyPatch) -> None:
     def choose(policy: RedeliveryPolicy, *letters: Sequence[Any], **_turn: bool) -> tuple[list[Any], bool]:
         return list(itertools.chain(*letters))[: policy.max_per_run], False
 
-    patch.setattr(alert_queue, "fair_choice", choose)
+    patch.setattr(alert_queue, "choose_letters", choose)
 
 
 def obey_any_coordinator(patch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 from agentworld_client.errors import GatewayError, GatewayUnreachable
 from agentworld_client.status import AlertsState, Epoch, EvidenceSummary, Head, NodeStatus, Reconciliation
 from agentworld_core.alerts.commands import AlertsCommand, check_command
-from agentworld_core.alerts.redelivery import RedeliveryRecord, later, next_run_ms
+from agentworld_core.alerts.redelivery import RedeliveryRecord, latest_record, next_run_ms
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.equivocation import Evidence, evidence_id
 from agentworld_core.consensus.status import ProgressVerdict
@@ -272,7 +272,7 @@ class FakeNodes:
         except AgentWorldError as error:
             raise refusal(error.code, error.message) from error
         told = RedeliveryRecord(last_ms=command.last_ms, prefer_capacity_evicted=command.prefer_capacity_evicted)
-        record = later(RedeliveryRecord(last_ms=seen.replay.last_ms), told, now_ms=now_ms)
+        record = latest_record(RedeliveryRecord(last_ms=seen.replay.last_ms), told, now_ms=now_ms)
         world = parse_manifest(self.kube.read("World", self.world))
         assert isinstance(world, World)
         due_ms = next_run_ms(record, world.spec.replay, dead=seen.dead)

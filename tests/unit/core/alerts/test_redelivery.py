@@ -4,15 +4,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agentworld_core.alerts.delivery import Counters, pause_ms
+from agentworld_core.alerts.delivery import Counters, retry_delay_ms
 from agentworld_core.alerts.redelivery import (
     COOLDOWN_MS,
     Advice,
     RedeliveryPolicy,
     RedeliveryRecord,
     advise,
-    fair_choice,
-    later,
+    choose_letters,
+    latest_record,
     next_run_ms,
 )
 from agentworld_core.manifests.delivery_spec import DeliverySpec, RedeliverySpec
@@ -36,12 +36,12 @@ POLICY = RedeliveryPolicy(max_per_run=64, max_streak=3)
 )
 def test_the_choice_is_fair_over_the_reasons(quota, streak, flag, taken, flag_after):
     policy, found = RedeliveryPolicy(max_per_run=quota, max_streak=streak), (["R"] * 5, ["C"] * 3)
-    letters, prefer = fair_choice(policy, *(items[: quota + 1] for items in found), prefer_capacity_evicted=flag)
+    letters, prefer = choose_letters(policy, *(items[: quota + 1] for items in found), prefer_capacity_evicted=flag)
     assert ("".join(letters), prefer) == (taken, flag_after)
 
 
 def test_a_run_that_finds_no_room_leaves_the_turn_as_it_was():
-    assert fair_choice(POLICY, [], [], prefer_capacity_evicted=True) == ([], True)
+    assert choose_letters(POLICY, [], [], prefer_capacity_evicted=True) == ([], True)
 
 
 @given(st.integers(1, 20), st.integers(1, 5), st.integers(0, 30), st.integers(0, 30))
@@ -50,7 +50,7 @@ def test_every_letter_has_its_turn(count, streak, retry_limit, capacity):
     while left:
         policy = RedeliveryPolicy(max_per_run=count, max_streak=streak)
         by_reason = ([item for item in left if item[0] == reason][: count + 1] for reason in "RC")
-        taken, prefer = fair_choice(policy, *by_reason, prefer_capacity_evicted=prefer)
+        taken, prefer = choose_letters(policy, *by_reason, prefer_capacity_evicted=prefer)
         assert len(taken) == min(count, len(left))
         left = [item for item in left if item not in taken]
         runs += 1
@@ -68,15 +68,15 @@ def test_nothing_is_due_without_dead_letters_or_while_replay_is_suspended():
 
 def test_the_later_record_counts_unless_it_is_from_the_future():
     old, new = RedeliveryRecord(last_ms=10), RedeliveryRecord(last_ms=20, prefer_capacity_evicted=True)
-    assert later(old, new, now_ms=20) == later(new, old, now_ms=20) == new
-    assert later(old, new, now_ms=15) == old
-    assert later(new, new, now_ms=15) == RedeliveryRecord()
+    assert latest_record(old, new, now_ms=20) == latest_record(new, old, now_ms=20) == new
+    assert latest_record(old, new, now_ms=15) == old
+    assert latest_record(new, new, now_ms=15) == RedeliveryRecord()
 
 
 def test_the_pause_doubles_with_full_jitter_up_to_the_longest():
     spec = DeliverySpec(backoff_ms=100, max_backoff_ms=300)
-    assert [pause_ms(n, spec, chance=1.0) for n in (1, 2, 3, 99)] == [100, 200, 300, 300]
-    assert pause_ms(1, spec, chance=0.0) == 0
+    assert [retry_delay_ms(n, spec, jitter=1.0) for n in (1, 2, 3, 99)] == [100, 200, 300, 300]
+    assert retry_delay_ms(1, spec, jitter=0.0) == 0
 
 
 def test_a_large_backlog_makes_runs_larger_step_by_step():

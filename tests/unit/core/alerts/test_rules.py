@@ -2,7 +2,14 @@
 
 import dataclasses
 
-from agentworld_core.alerts.rules import CRITICAL, EVENT_HOLDS_MS, WARN, Finding, comparison_findings, raise_alerts
+from agentworld_core.alerts.rules import (
+    CRITICAL,
+    EVENT_ALERT_LIFETIME_MS,
+    WARN,
+    Finding,
+    comparison_findings,
+    raise_alerts,
+)
 from agentworld_core.manifests.delivery_spec import AlertsSpec
 
 FULL = Finding(node_id="a", code="disk_full", severity=WARN, message="full", found_ms=1)
@@ -98,7 +105,7 @@ def test_what_comes_and_goes_stays_open():
 def test_an_event_is_told_once_and_never_resolved():
     event = dataclasses.replace(FULL, found_ms=0)
     (told_first,), known = step([event], {}, 1000)
-    assert told_first.until_ms == 1000 + EVENT_HOLDS_MS, "nobody says when it is over"
+    assert told_first.until_ms == 1000 + EVENT_ALERT_LIFETIME_MS, "nobody says when it is over"
     told, known = step([event], known, 100_000)
     assert told == []
     assert step([], known, 200_000) == ([], known)

@@ -1,6 +1,6 @@
 """Names of sinks, by which letters find their receiver after the World has changed."""
 
-from agentworld_core.alerts.sinks import MOST_GONE, name_sinks
+from agentworld_core.alerts.sinks import MAX_REMOVED_SINKS, assign_sink_names
 
 
 def after(*worlds, kind="webhook"):
@@ -8,8 +8,8 @@ def after(*worlds, kind="webhook"):
     seats = {}
     for addresses in worlds:
         places = {kind + (f"-{number}" if number > 1 else ""): url for number, url in enumerate(addresses, 1)}
-        seats = name_sinks(places, seats)
-        assert name_sinks(places, seats) == seats
+        seats = assign_sink_names(places, seats)
+        assert assign_sink_names(places, seats) == seats
     return {url: name for name, (place, url) in seats.items() if place}
 
 
@@ -30,8 +30,8 @@ def test_a_new_receiver_gets_nothing_that_was_for_another():
 
 
 def test_only_the_last_that_went_are_remembered():
-    worlds = [[f"url-{number}", "stays"] if number % 2 else ["stays"] for number in range(4 * MOST_GONE)]
+    worlds = [[f"url-{number}", "stays"] if number % 2 else ["stays"] for number in range(4 * MAX_REMOVED_SINKS)]
     seats = {}
     for addresses in worlds:
-        seats = name_sinks({f"webhook-{number}": url for number, url in enumerate(addresses, 2)}, seats)
-        assert len(seats) <= MOST_GONE + 2
+        seats = assign_sink_names({f"webhook-{number}": url for number, url in enumerate(addresses, 2)}, seats)
+        assert len(seats) <= MAX_REMOVED_SINKS + 2

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from agentworld_core.alerts.rules import EVENT_HOLDS_MS, WARN, Finding
+from agentworld_core.alerts.rules import EVENT_ALERT_LIFETIME_MS, WARN, Finding
 from agentworld_core.manifests.delivery_spec import (
     AlertsSpec,
     DeliverySpec,
@@ -150,7 +150,7 @@ async def test_an_alertmanager_is_reminded_of_an_event_until_it_counts_as_over(
         assert ends == {"2027-01-22T08:00:00.000+00:00"}, "a week after it was found"
         faults.codes, faults.found_ms = ["lasting"], 5
         await eventually(lambda: b"lasting" in receiver.requests[-1][2])
-        clock["ms"] += EVENT_HOLDS_MS
+        clock["ms"] += EVENT_ALERT_LIFETIME_MS
         count = len(receiver.requests)
         await eventually(lambda: len(receiver.requests) > count + 5)
         assert not any(b"double_vote" in body for _, _, body in receiver.requests[count + 3 :])
