@@ -1,1 +1,1 @@
-"""Membership: the chain of directories, revocations and key rotation."""
+"""Membership logic: the chain of membership directories, revocations, key rotation and multi-party signing."""

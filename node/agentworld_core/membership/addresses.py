@@ -50,7 +50,7 @@ def address_problem(address: str) -> str:
 
 
 def is_loopback(address: str) -> bool:
-    """Return whether the address leads every machine to itself."""
+    """Return whether a ``host:port`` address has a loopback IP address or a name such as ``localhost``."""
     host = address.rpartition(":")[0].lower()
     ip = _parse_ip(host)
     if ip is None:
@@ -59,9 +59,10 @@ def is_loopback(address: str) -> bool:
 
 
 def scope_problem(address: str, addresses: Collection[str]) -> str:
-    """Return why the owners of the other addresses probably cannot dial a valid address, or an empty string.
+    """Return a description of the address if the other members probably cannot dial it, or an empty string.
 
-    A world may run on one machine or in one private network, so such an address alone is no mistake.
+    This applies to a loopback address among non-loopback ``addresses``, and to a private address among public ones.
+    Such an address is not a mistake by itself, because a world may run on one machine or in one private network.
     """
     if is_loopback(address):
         is_mixed = not all(map(is_loopback, addresses))

@@ -1,7 +1,7 @@
-"""Audit log of a node's membership: entries that form a chain by their hashes.
+"""The hash-chained audit log of a node's membership changes.
 
-An entry is a JSON object on one line. It has the hash of the entry before it, so no one can change, remove or insert
-one without changing all hashes behind it. The first entry has the hash of the world's genesis in that place.
+Each entry is a JSON object on one line, and includes the hash of the previous entry. Changing, removing or inserting an
+entry therefore changes all later hashes. The first entry links to the hash of the world's genesis.
 """
 
 from __future__ import annotations
@@ -15,35 +15,41 @@ from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, 
 from agentworld_core.hashing import content_id
 
 DIRECTORY, REVOCATION, RESTORE, COMPARISON, LOG = "directory", "revocation", "restore", "comparison", "log"
-"""Kinds of entries: what was decided, and what happened to the log itself."""
+"""The kinds of entries. ``LOG`` is for events that concern the audit log itself."""
 APPLIED, REFUSED = "applied", "refused"
-"""Outcomes; those of a comparison are its states."""
+"""The outcomes of an entry. A comparison entry has the state of the comparison as its outcome instead."""
 
 _FIELDS = {
     "sequence": int, "time_ms": int, "node_id": str, "kind": str, "about": dict, "asked_by": str, "outcome": str,
     "reason": str, "left_out": int, "previous_hash": str, "hash": str,
 }  # fmt: skip
-"""What every entry has. Later releases may add fields, which the hash covers too."""
+"""The required fields of an entry and their types. Later releases may add fields, which the hash covers too."""
 
 
 class AuditChain:
-    """The end of a chain of entries, to add the next one or to check it; without a genesis any beginning is taken."""
+    """The head of an audit log's hash chain, used to append entries or to verify them in order.
+
+    Without a ``genesis_hash``, the first entry may link to any hash.
+    """
 
     def __init__(self, genesis_hash: str = ""):
         self.sequence = 0
         self.hash = genesis_hash
 
     def add(self, facts: Mapping[str, Any]) -> dict[str, Any]:
-        """Returns the next entry, with the given fields and those that make it part of the chain."""
+        """Create the next entry from ``facts`` by adding the sequence number and hashes, and advance the chain to
+        it.
+        """
         entry = {"sequence": self.sequence + 1, **facts, "previous_hash": self.hash}
         entry["hash"] = content_id(encode_value(entry))
         self.sequence, self.hash = entry["sequence"], entry["hash"]
         return entry
 
     def take(self, line: bytes) -> dict[str, Any]:
-        """Returns the entry of a line; raises a typed error unless it is the next one.
+        """Parse a log line, verify that it is the next entry of the chain, and advance the chain to it.
 
-        The first line may have any sequence number, since a node removes old entries. Entry 1 must follow the genesis.
+        Returns the entry, or raises an AgentWorldError. The first line may have any sequence number, because nodes
+        delete old entries. If it is entry 1, it must link to the genesis.
         """
         entry = _read(line)
         if self.sequence > 0 or entry["sequence"] <= 1:
@@ -59,7 +65,7 @@ class AuditChain:
 
 
 def to_line(entry: Mapping[str, Any]) -> bytes:
-    """Returns an entry as its line, without the end of the line."""
+    """Serialize an audit entry as one line of JSON, without the trailing newline."""
     return json.dumps(entry, separators=(",", ":")).encode()
 
 
@@ -77,7 +83,7 @@ def _read(line: bytes) -> dict[str, Any]:
 
 
 def is_entry(line: bytes) -> bool:
-    """True when a line is an entry as a node has written it, whatever its place."""
+    """Return whether a line is a well-formed audit entry with a correct hash, regardless of its place in the chain."""
     try:
         AuditChain().take(line)
     except AgentWorldError:

@@ -1,7 +1,7 @@
-"""Checkpoints: signed words of the members on how many keys they know as revoked, and which.
+"""Revocation checkpoints: each member's signed summary (count and hash) of the revoked keys that it knows.
 
-A node with the newest checkpoint of each member sees which of them lack a revocation, without a request. A checkpoint
-proves only what its member said: no key is revoked because of one.
+From the latest checkpoint of each member, a node can tell which members are missing a revocation without querying them.
+A checkpoint only proves what its member claimed, and never causes a key to be revoked.
 """
 
 from __future__ import annotations
@@ -20,19 +20,22 @@ LONGEST_AHEAD_MS = 60_000
 
 @message(77, "revocation_checkpoint")
 class RevocationCheckpoint:
-    """A member's signed word on the revocations that it knows."""
+    """A member's signed summary of the revocations that it knows."""
 
     world_id: Id
-    node_id: Id  #: member that says it
-    announced_at_ms: I64  #: of two checkpoints the later one counts
-    count: U64  #: how many keys it knows as revoked
-    set_hash: Hash  #: content id of the sorted list of their ids
+    node_id: Id  #: member that signed the checkpoint
+    announced_at_ms: I64  #: a later checkpoint replaces an earlier one
+    count: U64  #: number of revoked keys that the member knows
+    set_hash: Hash  #: content id of the sorted list of their key ids
     key_id: KeyId
     signature: Signature
 
 
 def check_checkpoint(said: RevocationCheckpoint, directory: Directory, revoked_key_ids: Collection[str]) -> None:
-    """Raises a typed error unless a member said it, with a key that counts."""
+    """Verify that a checkpoint is for this world, and that its member signed it with a trusted, unrevoked key.
+
+    Raises an AgentWorldError otherwise.
+    """
     if said.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=said.world_id)
     key = key_in_directory(directory, said.node_id, said.key_id)
@@ -42,7 +45,7 @@ def check_checkpoint(said: RevocationCheckpoint, directory: Directory, revoked_k
 
 
 class Checkpoints:
-    """The newest checkpoint of each member."""
+    """The latest revocation checkpoint of each member."""
 
     def __init__(self) -> None:
         self._newest: dict[str, RevocationCheckpoint] = {}
@@ -51,14 +54,15 @@ class Checkpoints:
         return iter(tuple(self._newest.values()))
 
     def get(self, node_id: str) -> RevocationCheckpoint | None:
-        """Returns the newest checkpoint of a member, None when there is none."""
+        """Return the latest checkpoint of a member, or None if there is none."""
         return self._newest.get(node_id)
 
     def is_newer(self, said: RevocationCheckpoint, now_ms: int) -> bool:
-        """True when the checkpoint replaces the one that is known.
+        """Return whether a checkpoint should replace the stored checkpoint of its member.
 
-        One from a clock that was ahead does not outlast the correction: the next one that is not ahead replaces it. It
-        must not come back either, or two nodes that know one each would tell each other for ever.
+        The later timestamp normally wins. However, a checkpoint dated in the future always loses to one that is not, so
+        that it does not outlive the correction of the member's clock. This must hold in both directions; otherwise two
+        nodes with one checkpoint each would exchange them forever.
         """
         known = self._newest.get(said.node_id)
         if known is None:
@@ -68,14 +72,14 @@ class Checkpoints:
         return was_ahead if is_ahead != was_ahead else said.announced_at_ms > known.announced_at_ms
 
     def add(self, said: RevocationCheckpoint) -> None:
-        """Keeps a checked checkpoint in place of the member's last one."""
+        """Store a verified checkpoint, replacing the previous one of its member."""
         self._newest[said.node_id] = said
 
     def keep(self, node_ids: Collection[str]) -> None:
-        """Forgets who is no member any more."""
+        """Discard the checkpoints of all members that are not in ``node_ids``."""
         self._newest = {name: said for name, said in self._newest.items() if name in node_ids}
 
     @property
     def hash(self) -> str:
-        """A digest of who said what last."""
+        """A digest of the member ids and timestamps of the stored checkpoints, for comparison with other nodes."""
         return content_id(encode_value(sorted([said.node_id, said.announced_at_ms] for said in self)))

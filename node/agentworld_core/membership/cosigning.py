@@ -1,11 +1,17 @@
-"""What the home of a party signs by itself, and which documents it keeps waiting.
+"""The policy by which a party of a shared world co-signs governance documents automatically.
 
-1. What is one party's own business, once that party has signed it: its keys, identities and addresses, and the
-   revocation of a key that was always its own. Votes and threshold stay as they are by that.
-2. The directory that admits this party, once its nodes are in step: an absent newcomer could cost the quorum.
-3. What a person has signed here, once more, when the own business of parties has come between.
+The party's control plane signs three kinds of documents without asking its administrator:
 
-Everything else is for people. Documents come from anybody, so each is judged by the directory in force alone.
+1. A *self-service change*, once the party concerned has signed it. This is a change to that party's own keys, peer ids
+   or addresses, or the revocation of a key that only this party has ever listed. It leaves the voting weights and the
+   threshold unchanged.
+2. The directory that admits this party, once its nodes are in sync. Admitting an unreachable party could cost the
+   quorum.
+3. A change that this party's administrator has already signed, rebased onto the active directory after self-service
+   changes took its epoch.
+
+Everything else needs manual approval. Any peer can send documents, so each is validated against the active membership
+directory, and not against one that its sender supplies.
 """
 
 from __future__ import annotations
@@ -45,17 +51,17 @@ _CLOCKS_DIFFER_MS = 3_600_000
 
 @dataclass(frozen=True)
 class History:
-    """What the directories of a world tell together.
+    """Facts accumulated over all membership directories of a world.
 
-    ``owners`` has the party of each key that was ever trusted, an empty name where two have listed it. ``seats_since``
-    is the last epoch that changed members, weights or rules.
+    ``owners`` maps each key id that was ever trusted to its party, or to an empty string if several parties have listed
+    it. ``seats_since`` is the last epoch that changed the voting configuration (see ``voting_config``).
     """
 
     owners: Mapping[str, str] = field(default_factory=dict)
     seats_since: int = 0
 
     def then(self, before: Directory | None, directory: Directory) -> History:
-        """Returns the history with one epoch more."""
+        """Return the history extended by ``directory``. ``before`` is its predecessor, or None if there is none."""
         owners = dict(self.owners)
         for member in directory.members:
             party = party_of(member)
@@ -67,10 +73,11 @@ class History:
 
 @dataclass(frozen=True, kw_only=True)
 class Cosigner:
-    """The home of a party at one moment.
+    """Decides which governance documents one party signs, stores and gossips, from a snapshot of its state.
 
-    ``signers`` are its governance keys, none while it is to change nothing; ``key_ids`` those of all keys that it has
-    had, and ``peer_ids`` the identities of its validators. ``revoked`` are the key ids whose revocation is proven.
+    ``current`` is the active directory, and ``revoked`` holds the ids of all keys with a verified revocation.
+    ``signers`` are the party's governance keys; the list is empty while the party must not change anything. ``key_ids``
+    are the ids of all keys that it has ever held, and ``peer_ids`` those of its validators.
     """
 
     party: str
@@ -83,7 +90,7 @@ class Cosigner:
     now_ms: int
 
     def draft(self, document: Directory | Revocation, copies: Sequence[Draft] = ()) -> Draft:
-        """Returns a document as people get it to sign, with the signatures of its copies."""
+        """Build the draft of a document against the active directory, with the signatures from matching ``copies``."""
         names = (key_names(document) if isinstance(document, Directory) else {}) | key_names(self.current)
         names = {key_id: party for key_id, party in self.history.owners.items() if key_id == _key_of(document)} | names
         draft = Draft(document=document, current=self.current, revoked=tuple(sorted(self.revoked)), names=names)
@@ -93,17 +100,19 @@ class Cosigner:
         )
 
     def waiting(self, kept: Sequence[Draft], passed: Sequence[Directory | Revocation]) -> list[Draft]:
-        """Returns the documents that wait or are complete, each signed if this home signs it by itself.
+        """Return the drafts that can still take effect, with this party's signature added where the policy allows.
 
-        ``kept`` lie here, and ``passed`` come from the nodes. Only what a person has signed here stays when nobody else
-        offers it any more, so no other party can fill this home with documents.
+        ``stored`` are this party's saved drafts, and ``gossiped`` the documents received from its nodes. A stored draft
+        that is no longer gossiped is kept only if it is complete or our administrator signed it. Other parties
+        therefore cannot fill our storage with documents.
         """
         copies = [*kept, *(Draft(document=document) for document in passed)]
         drafts = [self.draft(document, copies) for document in (*passed, *self._decided_here(kept))]
         fitting = {
             draft.file_name: draft for draft in drafts if self.fits(draft.document) and draft.document.signatures
         }
-        # Who is about to be removed could otherwise void that document again and again, by epochs of its own.
+        # Do not co-sign for a party whose removal we have signed. It could otherwise invalidate the removal again and
+        # again, by taking the next epoch for a self-service change.
         leaving = {party for draft in fitting.values() if self._is_signed_here(draft) for party in self._removes(draft)}
 
         def is_due(draft: Draft) -> bool:
@@ -113,10 +122,11 @@ class Cosigner:
         return [self.signed(draft) if is_due(draft) else draft for _, draft in sorted(fitting.items())]
 
     def decisions(self, drafts: Sequence[Draft]) -> list[Draft]:
-        """Returns the newest copy of each change of seats that is signed here and may still come to count.
+        """Return the newest draft of each change that our administrator has signed and that may still take effect.
 
-        It is kept also while it does not wait: when it is complete, another epoch may yet be first, and when it trusts
-        a key that has been revoked, an epoch without that key is to come.
+        The caller stores these even if they are not waiting for signatures, because they may have to be rebased. A
+        complete directory can still lose its epoch to another one. A directory that trusts a revoked key becomes
+        acceptable again after an epoch has removed that key.
         """
         found: dict[object, Draft] = {}
         for draft in sorted(drafts, key=lambda draft: -draft.current.epoch if draft.current else 0):
@@ -125,7 +135,11 @@ class Cosigner:
         return list(found.values())
 
     def proposal(self, wanted: Directory, copies: Sequence[Draft]) -> Draft:
-        """Returns the next directory that this home wants, signed; with the times of the same one, if it waits."""
+        """Return a draft of ``desired`` as the next directory, signed by this party.
+
+        If ``copies`` has the same proposal with our signature, we reuse its timestamps so that the collected signatures
+        stay valid. Raises an AgentWorldError if it is not a valid successor of the active directory.
+        """
         begun = [one.document for one in copies if isinstance(one.document, Directory) and self._is_signed_here(one)]
         timed = [dataclasses.replace(wanted, issued_at_ms=i.issued_at_ms, expires_at_ms=i.expires_at_ms) for i in begun]
         same = [one for one, other in zip(timed, begun, strict=True) if one == unsigned(other) and self.fits(one)]
@@ -134,17 +148,25 @@ class Cosigner:
         return self.signed(self.draft(document, copies))
 
     def signed(self, draft: Draft) -> Draft:
-        """Returns a draft with the signatures of the keys here that may sign it."""
+        """Return the draft with the signatures of all of this party's keys that may sign it."""
         signers = [signer for signer in self.signers if draft.may_sign(signer.key_id)]
         return functools.reduce(Draft.signed, signers, draft)
 
     def offers(self, draft: Draft, passed: Sequence[Directory | Revocation]) -> bool:
-        """True when nodes are to hear of a document now. Another party's own business that party keeps alive itself."""
+        """Return whether this party should gossip the draft now.
+
+        We gossip only drafts that we have signed, and resend them on every reconcile. The exception is another party's
+        self-service change: that party resends it, so we send our version only if the nodes do not have it yet.
+        """
         is_ours = self.party in (self.business_of(draft) or [self.party])
         return self._is_signed_here(draft) and (is_ours or draft.document not in passed)
 
     def fits(self, document: Directory | Revocation | Genesis) -> bool:
-        """True when a document can still come into force, and gives no party too much."""
+        """Return whether a document can still take effect, and gives no party too much power.
+
+        A revocation must be new and unexpired. A directory must be a valid successor of the active one, have an
+        activation delay, expire within the draft lifetime, and trust no revoked key. A genesis is never acceptable.
+        """
         if isinstance(document, Revocation):
             is_new = document.key_id not in self.revoked and self.now_ms < document.revoked_at_ms + WAITS_MS
             return is_new and document.world_id == self.current.world_id
@@ -160,20 +182,26 @@ class Cosigner:
         return trusted_key_ids(document).isdisjoint(self.revoked)
 
     def business_of(self, draft: Draft) -> list[str]:
-        """Returns the parties that have signed a document as their own business; none when it is for people."""
+        """Return the parties that have signed the draft and for which it is a self-service change.
+
+        An empty result means that the draft needs manual approval.
+        """
         document, signed = draft.document, [item.key_id for item in draft.document.signatures]
         keys = governance_keys(self.current)
         signers = [party for party, key_id in keys.items() if key_id in signed and key_id not in self.revoked]
         if isinstance(document, Directory):
             return [party for party in signers if self._changes_only(party, document)]
-        # One party is not to use up the room for revocations. Without its governance key it could name no other.
+        # Stop at half of the capacity, so that one party cannot use up the room for revocations. Also exclude
+        # governance keys, because a party needs its key to name a replacement.
         key_id = _key_of(document)
         is_usual = len(self.revoked) < MAX_REVOKED // 2 and key_id not in keys.values()
         return [party for party in signers if is_usual and self.history.owners.get(key_id) == party]
 
     def _changes_only(self, party: str, proposed: Directory) -> bool:
-        """True when a directory is the one in force but for members and key of a party, and proven revocations."""
-        if any(item.key_id not in self.revoked for item in proposed.revoked):  # those in force are among them
+        """Return whether ``proposed`` changes only this party's members and governance key, plus verified
+        revocations.
+        """
+        if any(item.key_id not in self.revoked for item in proposed.revoked):  # includes the active directory's
             return False
         before, after = governance_keys(self.current)[party], governance_keys(proposed).get(party)
         changes = DirectoryChanges(
@@ -187,7 +215,7 @@ class Cosigner:
         return seats(proposed) == seats(self.current) and _like(proposed, self.current, changes) == unsigned(proposed)
 
     def _admits_us(self, draft: Draft) -> bool:
-        """True for a directory that brings this party in as it is."""
+        """Return whether the draft is a directory that adds this party, with only its own keys and peer ids."""
         if not isinstance(draft.document, Directory) or governance_keys(self.current).get(self.party) in self.key_ids:
             return False
         members = parties(draft.document).get(self.party, ())
@@ -195,7 +223,10 @@ class Cosigner:
         return bool(members) and {*keys} <= {*self.key_ids} and {m.peer_id for m in members} <= {*self.peer_ids}
 
     def _decided_here(self, kept: Sequence[Draft]) -> Iterator[Directory | Revocation]:
-        """Yields the documents that are complete or that a person has signed here, on top of the directory in force."""
+        """Yield the stored documents that are complete or signed by our administrator.
+
+        A directory that was drafted for an earlier epoch is rebased onto the active one and signed again.
+        """
         for draft in kept:
             document, then = draft.document, draft.current
             if isinstance(document, Genesis) or then is None:
@@ -208,12 +239,16 @@ class Cosigner:
                 yield cast("Directory", self.signed(self.draft(again)).document)
 
     def _decided(self, draft: Draft) -> Directory | None:
-        """Returns a change that a person has signed here on top of the directory in force; None once it is over."""
+        """Return a directory that our administrator has signed, rebased onto the active directory.
+
+        Returns None for any other draft, and if the change is already applied, superseded or expired, or cannot be
+        rebased.
+        """
         document, then = draft.document, draft.current
         if not isinstance(document, Directory) or then is None or not self._is_signed_here(draft):
             return None
         if governance_keys(then).get(self.party) not in self.key_ids:
-            return None  # no person has signed that: it admits this party, whatever else it does
+            return None  # the draft admits this party, so our signature was automatic and approves nothing else
         keys = governance_keys(document)
         is_done = any(keys[party] in self.history.owners for party in _replaced(then, document))
         if is_done or then.epoch < self.history.seats_since or is_expired(document, self.now_ms):
@@ -224,6 +259,7 @@ class Cosigner:
         return any(item.key_id in self.key_ids for item in draft.document.signatures)
 
     def _removes(self, draft: Draft) -> list[str]:
+        """Return the parties that the draft removes, or whose governance key it replaces without their consent."""
         document = draft.document
         if not isinstance(document, Directory):
             return []
@@ -231,7 +267,7 @@ class Cosigner:
 
 
 def _replaced(before: Directory, after: Directory) -> list[str]:
-    """Returns the parties that get another governance key without the signature of the one they have."""
+    """Return the parties whose governance key ``after`` replaces without a signature by the old key."""
     signed, new = [item.key_id for item in after.signatures], governance_keys(after)
     return [party for party, key in governance_keys(before).items() if new.get(party, key) != key and key not in signed]
 
@@ -241,9 +277,11 @@ def _key_of(document: Directory | Revocation | Genesis) -> str:
 
 
 def _carried_over(document: Directory, then: Directory, now: Directory) -> Directory | None:
-    """Returns the directory that makes the same change of seats on top of a later one; None where there is none.
+    """Rebase ``document``, a successor of ``old_base``, so that it makes the same change on top of ``new_base``.
 
-    Every home comes to the same bytes, so their signatures add up again.
+    The result is unsigned and deterministic, so all parties sign the same bytes and their signatures add up again.
+    Returns None if the document needs no manual approval, if the two bases differ in their voting configuration, or if
+    rebasing would lose a part of the change.
     """
 
     def on(base: Directory) -> Directory:
@@ -270,6 +308,6 @@ def _carried_over(document: Directory, then: Directory, now: Directory) -> Direc
 
 
 def _like(document: Directory, base: Directory, changes: DirectoryChanges) -> Directory:
-    """Returns the successor of a directory by these changes, with the times and the reason of a document."""
+    """Build the successor of ``base`` with these changes, copying the timestamps and the reason from ``document``."""
     found = next_directory(base, changes, now_ms=document.issued_at_ms)
     return dataclasses.replace(found, expires_at_ms=document.expires_at_ms, reason=document.reason)

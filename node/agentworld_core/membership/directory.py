@@ -1,8 +1,10 @@
-"""Membership directory: rules of one epoch and of its successor, and its builder.
+"""Validation and construction of membership directories.
 
-A directory is what root metadata is in TUF, The Update Framework: a chain of versions, each signed by a threshold of
-the previous one's keys. All results depend on the directories alone, so every node and every auditor gets the same
-ones. For live messages the revocations that a node knows count besides.
+A membership directory lists the validators and the governance keys of one epoch. Like root metadata in The Update
+Framework (TUF), directories form a chain in which each version is signed by a threshold of the previous version's keys.
+
+The checks depend only on the directories, so all nodes and auditors get the same results. For live messages, a node
+additionally applies the revocations that it knows but that no directory lists yet.
 """
 
 from __future__ import annotations
@@ -22,56 +24,57 @@ CRASH = "Crash"
 FIRST_EPOCH = 1
 MAX_ACTIVATION_DELAY = 1024
 GOVERNED_BY = "governance="
-"""Begins the role by which a member of a shared world names the governance key of its party (``parties``)."""
+"""The prefix of the role that holds the governance key id of a member's party in a shared world (see ``parties``)."""
 _MAX_TOTAL_WEIGHT = 2**63 - 1
 _MODELS = f"use {BYZANTINE} or {CRASH}"
 
+# The ``reason`` values for a rejected directory, where the error code is not specific enough. A wrong world, an invalid
+# signature and a revoked key have codes of their own.
 OUTDATED, EARLY, FORKED, EXPIRED = "outdated", "early", "forked", "expired"
 UNSIGNED, UNDOES_REVOCATION = "unsigned", "undoes_revocation"
-"""Why a directory is refused, where the code of the error does not say it: it does for another world's and for
-signatures that are wrong or by revoked keys."""
 
 
 def directory_hash(directory: Directory) -> str:
-    """Returns the content id by which blocks and the next epoch name a directory. It does not cover the signatures."""
+    """Return the hash by which blocks and the next epoch refer to a directory. It does not cover the signatures."""
     return unsigned_id(directory)
 
 
 def total_weight(directory: Directory) -> int:
-    """Returns the weight of all members together."""
+    """Return the sum of the voting weights of all members."""
     return sum(member.weight for member in directory.members)
 
 
 def quorum_weight(directory: Directory) -> int:
-    """Returns the weight of a quorum of the members."""
+    """Return the minimum voting weight that forms a quorum in this directory."""
     return quorum_of(total_weight(directory), directory.fault_model)
 
 
 def is_quorum(directory: Directory, member_ids: Collection[str]) -> bool:
-    """True when these members are enough to decide."""
+    """Return whether the given members together have the voting weight of a quorum."""
     weight = sum(member.weight for member in directory.members if member.member_id in member_ids)
     return weight >= quorum_weight(directory)
 
 
 def label_of(member: Member, prefix: str) -> str:
-    """Returns what follows a prefix in a role of a member, empty where it has no such role."""
+    """Return the rest of the member's first role that starts with ``prefix``, or an empty string if there is none."""
     return next((role.removeprefix(prefix) for role in member.roles if role.startswith(prefix)), "")
 
 
 def governance_of(member: Member) -> str:
-    """Returns the id of the governance key of a member's party, empty in a world of one home."""
+    """Return the governance key id of the member's party, or an empty string if the world is not shared."""
     return label_of(member, GOVERNED_BY)
 
 
 def is_shared(directory: Directory) -> bool:
-    """True for a world of several parties."""
+    """Return whether this is the directory of a shared world, in which every member belongs to a party."""
     return bool(directory.members) and all(map(governance_of, directory.members))
 
 
 def missing_voters(directory: Directory, key_ids: Collection[str]) -> list[str]:
-    """Returns the members that have none of these keys, if the others are no quorum: no new key could be brought in.
+    """Return the members that have no key in ``key_ids``, if the remaining members do not form a quorum.
 
-    In a shared world none is missing: the other parties have theirs, and no home is to make any for them.
+    Such a world cannot commit a directory with replacement keys. The result is empty if a quorum remains. It is always
+    empty for a shared world, where the other parties hold their own keys and we must not create any for them.
     """
     missing = [item.member_id for item in directory.members if not any(key.key_id in key_ids for key in item.keys)]
     others = [item.member_id for item in directory.members if item.member_id not in missing]
@@ -79,9 +82,9 @@ def missing_voters(directory: Directory, key_ids: Collection[str]) -> list[str]:
 
 
 def quorum_of(total: int, fault_model: str) -> int:
-    """Returns the weight of a quorum: more than two thirds (Byzantine) or more than half (Crash) of all."""
-    # Two quorums always share an honest member: they overlap in more than a third of the weight (Byzantine), or in at
-    # least one member (Crash). So two blocks cannot both get a quorum in one round.
+    """Return the quorum for a total weight: more than two thirds of it (Byzantine), or more than half (Crash)."""
+    # Any two quorums share an honest member: they overlap in more than a third of the weight (Byzantine), or in at
+    # least one member (Crash). Two different blocks therefore cannot both get a quorum in the same round.
     if fault_model == BYZANTINE:
         return total * 2 // 3 + 1
     if fault_model == CRASH:
@@ -90,14 +93,14 @@ def quorum_of(total: int, fault_model: str) -> int:
 
 
 def f_plus_1_weight(directory: Directory) -> int:
-    """Returns the least weight that includes an honest member: f + 1 (Byzantine), or any member (Crash)."""
+    """Return the minimum weight that is certain to include an honest member: f + 1 (Byzantine), or 1 (Crash)."""
     if directory.fault_model == CRASH:
         return 1
     return total_weight(directory) - quorum_weight(directory) + 1
 
 
 def find_member(directory: Directory, member_id: str) -> Member | None:
-    """Returns the member of that id, or None."""
+    """Return the directory's member with this id, or None if there is none."""
     for member in directory.members:
         if member.member_id == member_id:
             return member
@@ -105,7 +108,10 @@ def find_member(directory: Directory, member_id: str) -> Member | None:
 
 
 def key_in_directory(directory: Directory, member_id: str, key_id: str) -> KeyEntry:
-    """Returns the key that this epoch trusts for the member; raises Unauthorized, or KeyRevoked when it is revoked."""
+    """Return a member's key entry, after checking that the directory trusts the key for this member.
+
+    Raises KeyRevoked if the directory lists the key as revoked, and Unauthorized if the member or key is unknown.
+    """
     member = find_member(directory, member_id)
     if member is None:
         raise Unauthorized(f"is not a member of epoch {directory.epoch}", field="member_id", value=member_id)
@@ -118,12 +124,12 @@ def key_in_directory(directory: Directory, member_id: str, key_id: str) -> KeyEn
 
 
 def trusted_key_ids(directory: Directory) -> set[str]:
-    """Returns the ids of all keys that the epoch trusts, those of members and of governance."""
+    """Return the ids of all member keys and governance keys in the directory."""
     return {key.key_id for key in (*directory.governance, *(key for item in directory.members for key in item.keys))}
 
 
 def usable_governance(directory: Directory, revoked_key_ids: Collection[str] = ()) -> tuple[KeyEntry, ...]:
-    """Returns the governance keys of the epoch without those that it or the given ids revoke."""
+    """Return the governance keys that are revoked neither by the directory nor by ``revoked_key_ids``."""
     revoked = {item.key_id for item in directory.revoked}.union(revoked_key_ids)
     return tuple(key for key in directory.governance if key.key_id not in revoked)
 
@@ -137,7 +143,7 @@ def first_directory(
     fault_model: str,
     issued_at_ms: int,
 ) -> Directory:
-    """Returns the unsigned directory with which a world begins."""
+    """Build the unsigned directory of epoch 1, for the genesis of a new world."""
     return Directory(
         world_id=world_id,
         epoch=FIRST_EPOCH,
@@ -156,7 +162,10 @@ def first_directory(
 
 
 def check_first_directory(directory: Directory) -> None:
-    """Raises a typed error unless the directory may start a chain: well formed, epoch 1, signed by its governance."""
+    """Verify that a directory can start a chain: it is well-formed, has epoch 1, and its own governance signed it.
+
+    Raises an AgentWorldError otherwise.
+    """
     if directory.epoch != FIRST_EPOCH:
         raise StateMismatch(f"the first epoch is {FIRST_EPOCH}", field="epoch", value=directory.epoch)
     if directory.previous_hash != "":
@@ -169,14 +178,15 @@ def check_first_directory(directory: Directory) -> None:
 
 
 def check_next_directory(current: Directory, proposed: Directory) -> None:
-    """Raises a typed error that names the field unless ``proposed`` may follow ``current``.
+    """Verify that ``proposed`` is a valid, fully signed successor of ``current``.
 
-    It must be what ``check_proposal`` asks for. The governance threshold of ``current`` must have signed it. If the
-    governance keys or the threshold change, its own threshold must have signed it too.
+    In addition to passing ``check_proposal``, it must be signed by the governance threshold of ``current``. If it
+    changes the governance keys or the threshold, it must meet its own threshold too. Raises an AgentWorldError that
+    names the invalid field.
     """
     check_proposal(current, proposed)
-    # TUF's check for an arbitrary software attack: a threshold of the old keys and one of the new keys sign. The old
-    # keys authorize the change, the new ones prove that they can sign the next epoch.
+    # This is TUF's defense against an arbitrary software attack. The old keys authorize the change, and the new keys
+    # prove that they can sign the next epoch.
     _check_signers(proposed, (*current.governance, *proposed.governance))
     _check_governance(proposed, current)
     if governance_changed(current, proposed):
@@ -184,13 +194,14 @@ def check_next_directory(current: Directory, proposed: Directory) -> None:
 
 
 def check_proposal(current: Directory, proposed: Directory) -> None:
-    """Raises a typed error that names the field unless ``proposed`` may follow ``current`` once it is signed.
+    """Verify that ``proposed`` is a valid successor of ``current``, ignoring its signatures.
 
-    It must be well formed, be the next epoch of the same world, name the hash of ``current`` and keep every revocation.
+    It must be well-formed, be the next epoch of the same world, link to the hash of ``current``, keep every revocation,
+    and not lower the protocol version. Raises an AgentWorldError that names the invalid field.
     """
     if proposed.world_id != current.world_id:
         raise WrongWorld("is another world", field="world_id", value=proposed.world_id)
-    # TUF's check for a rollback attack: the version rises by exactly one.
+    # This is TUF's defense against a rollback attack: the version must increase by exactly one.
     if proposed.epoch != current.epoch + 1:
         reason = OUTDATED if proposed.epoch <= current.epoch else EARLY
         remedy = "this change is in force, or another came first; then prepare it again" if reason == OUTDATED else None
@@ -211,28 +222,32 @@ def check_proposal(current: Directory, proposed: Directory) -> None:
 
 
 def governance_changed(current: Directory, proposed: Directory) -> bool:
-    """True when the two epochs differ in their governance keys or threshold."""
+    """Return whether the two directories differ in their governance keys or their governance threshold."""
     before = sorted(key.key_id for key in current.governance)
     after = sorted(key.key_id for key in proposed.governance)
     return before != after or current.governance_threshold != proposed.governance_threshold
 
 
 def check_threshold(document: Any, directory: Directory, *, revoked_key_ids: Collection[str] = ()) -> None:
-    """Raises InvalidSignature or Unauthorized unless enough usable governance keys of the directory signed it.
+    """Verify that enough unrevoked governance keys of the directory have signed the document.
 
-    Every signature must verify under a governance key. One bad signature makes the whole document invalid.
+    Every signature must be a valid one by a governance key; a single bad signature invalidates the document. Raises
+    InvalidSignature or Unauthorized, or InvalidField if a key signed twice.
     """
     _check_signers(document, directory.governance)
     _check_governance(document, directory, revoked_key_ids)
 
 
 def is_expired(directory: Directory, now_ms: int) -> bool:
-    """True when the directory has expired at ``now_ms``, so no new block may carry it."""
+    """Return whether the directory has expired at ``now_ms``, so that no new block may carry it."""
     return directory.expires_at_ms is not None and now_ms >= directory.expires_at_ms
 
 
 def check_shape(directory: Directory) -> None:
-    """Raises a typed error that names the field unless a directory is well formed, whoever has signed it."""
+    """Verify that a directory is well-formed, ignoring its signatures and its predecessor.
+
+    Raises an AgentWorldError that names the invalid field.
+    """
     check_id(directory.world_id, field="world_id")
     if directory.fault_model not in (BYZANTINE, CRASH):
         raise InvalidField("is not a fault model", field="fault_model", value=directory.fault_model, remedy=_MODELS)
@@ -291,13 +306,14 @@ def _check_key(key: KeyEntry, field: str, revoked: frozenset[str]) -> None:
 
 
 def _claim(taken: dict[str, str], value: str, field: str) -> None:
+    """Record that ``field`` uses ``value``. Raises InvalidField if another field already does."""
     if value in taken:
         raise InvalidField(f"is already used at {taken[value]}", field=field, value=value)
     taken[value] = field
 
 
 def _check_signers(document: Any, keys: Sequence[KeyEntry]) -> None:
-    """Raises unless every signature verifies under one of the keys, and each key has signed once."""
+    """Raise an AgentWorldError unless every signature is valid, is by one of ``keys``, and is by a different key."""
     public_keys = {key.key_id: key.public_key for key in keys}
     results = verify_each(document.signatures, public_keys, signed_bytes(document))
     seen: dict[str, str] = {}
@@ -311,7 +327,11 @@ def _check_signers(document: Any, keys: Sequence[KeyEntry]) -> None:
 
 
 def _check_governance(document: Any, directory: Directory, revoked_key_ids: Collection[str] = ()) -> None:
-    """Raises Unauthorized unless the (already verified) signatures reach the directory's governance threshold."""
+    """Raise Unauthorized unless the document's signatures meet the directory's governance threshold.
+
+    The caller must have verified the signatures. The error is KeyRevoked if only revocations keep them below the
+    threshold.
+    """
     usable = {key.key_id for key in usable_governance(directory, revoked_key_ids)}
     count = sum(1 for item in document.signatures if item.key_id in usable)
     if count < directory.governance_threshold:
@@ -322,17 +342,18 @@ def _check_governance(document: Any, directory: Directory, revoked_key_ids: Coll
         raise Unauthorized(f"needs {needed}, has {count}", field="signatures", reason=UNSIGNED)
 
 
-# Builder of the next directory epoch, before governance signs it.
+# Building the directory of the next epoch, which governance then signs.
 
 ACTIVATION_DELAY = 2
-"""A directory change governs from the second height after the block that carries it: its own vote is by the old one."""
+"""A new directory becomes active two heights after the block that carries it. The old one governs that block's vote."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class DirectoryChanges:
-    """The changes of the next epoch, with a reason for people.
+    """The changes to make in the next membership directory, with a human-readable ``reason``.
 
-    None keeps the present value, and revocations are added to the present ones.
+    A field that is None keeps its current value. ``revoked`` is added to the existing revocations, and ``rules`` is the
+    protocol version.
     """
 
     members: Iterable[Member] | None = None
@@ -345,10 +366,10 @@ class DirectoryChanges:
 
 
 def next_directory(current: Directory, changes: DirectoryChanges, *, now_ms: int) -> Directory:
-    """Returns the unsigned successor of ``current`` in canonical order, without any revoked keys.
+    """Build the unsigned successor of ``current``, with sorted entries and with all revoked keys removed.
 
-    ``now_ms`` is wall time. The result may still be invalid, for example with a member without keys, or with fewer
-    governance keys than the threshold. ``check_next_directory`` finds that after signing.
+    ``now_ms`` is wall-clock time. The result is not validated: it may have a member without keys, or fewer governance
+    keys than the threshold. ``check_next_directory`` detects that after signing.
     """
     revoked = {item.key_id: item for item in (*changes.revoked, *current.revoked)}
     members = current.members if changes.members is None else changes.members
@@ -373,17 +394,17 @@ def next_directory(current: Directory, changes: DirectoryChanges, *, now_ms: int
 
 
 def key_entry(public_key: bytes, generation: int) -> KeyEntry:
-    """Returns the directory's entry of a public key."""
+    """Build the directory entry for a public key."""
     return KeyEntry(key_id=key_id_of(public_key), public_key=public_key, generation=generation)
 
 
 def revoked_key(statement: Revocation) -> RevokedKey:
-    """Returns the directory's entry of a revocation statement."""
+    """Build the directory entry that records a revocation."""
     return RevokedKey(key_id=statement.key_id, statement=unsigned_id(statement))
 
 
 def with_keys(directory: Directory, member_id: str, keys: Iterable[KeyEntry]) -> tuple[Member, ...]:
-    """Returns the members, with these keys for one of them."""
+    """Return all members of the directory, with the keys of member ``member_id`` replaced by ``keys``."""
     ordered = tuple(sorted(keys, key=lambda key: (key.generation, key.key_id)))
     return tuple(
         dataclasses.replace(item, keys=ordered) if item.member_id == member_id else item for item in directory.members

@@ -1,7 +1,8 @@
-"""Drafts: documents of governance that lack signatures, and how several people sign one (m of n).
+"""Drafts: governance documents that are still collecting their m-of-n signatures.
 
-A draft travels as a file. Besides the document it has the directory in force, which says who may sign and what would
-change, so that a machine without a network can check it. Copies that were signed apart are merged.
+A draft is passed between signers as a file. Besides the document, it contains the active membership directory, so that
+an offline machine can check which keys may sign and what would change. Copies that were signed separately can be
+merged.
 
 The hash of a genesis covers its signatures, so a complete genesis never gains or loses one. Directories and revocations
 are identified without their signatures, so copies of them with different signatures are interchangeable.
@@ -24,16 +25,16 @@ from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigne
 from agentworld_core.terminal import printable
 
 WAITS_MS = 14 * 24 * 3_600_000
-"""So long a document of a shared world waits for signatures; nothing else takes one back."""
+"""How long a document of a shared world waits for signatures. Expiry is the only way to withdraw one."""
 
 _T = TypeVar("_T", bound=Directory | Revocation | Genesis)
 _Group = tuple[Sequence[KeyEntry], int]
-"""Keys, and how many of them must sign."""
+"""A signer group: its keys, and the number of them that must sign."""
 
 
 @dataclass(frozen=True)
 class Lack:
-    """How many signatures are missing, and the keys that can still give them."""
+    """The number of signatures that a signer group still needs, and the keys in it that have not signed yet."""
 
     count: int
     keys: tuple[KeyEntry, ...]
@@ -41,11 +42,11 @@ class Lack:
 
 @dataclass(frozen=True, kw_only=True)
 class Draft:
-    """A document with the directory in force, which a genesis has none of.
+    """A governance document with the signatures collected so far, and the context needed to check them.
 
-    ``revoked`` are key ids that count no more although that directory trusts them. ``names`` are what people call the
-    keys, by key id, from a verified source. ``claimed_names`` come from the unsigned part of a file, and are always
-    shown as unverified.
+    ``current`` is the active membership directory, or None for a genesis. ``revoked`` holds the ids of revoked keys,
+    which that directory may still list. ``names`` maps key ids to display names from a verified source.
+    ``claimed_names`` come from the unsigned part of a file, and are always shown as unverified.
     """
 
     document: Directory | Revocation | Genesis
@@ -56,10 +57,10 @@ class Draft:
 
     @property
     def file_name(self) -> str:
-        """The name of the draft where all signers find it."""
+        """The file name under which the draft is stored. It is the same for all signers."""
         if isinstance(self.document, Genesis):
             return "genesis.cbor"
-        # Parties may propose different things at the same time.
+        # Parties may propose different documents at the same time, so the name includes a hash.
         which = f"-{unsigned_id(self.document)[:8]}" if self.is_shared else ""
         if isinstance(self.document, Directory):
             return f"directory-{self.document.epoch}{which}.cbor"
@@ -67,25 +68,25 @@ class Draft:
 
     @property
     def is_shared(self) -> bool:
-        """True for a document of a world of several parties."""
+        """Whether the document belongs to a shared world, which several parties run."""
         directory = self.document.directory if isinstance(self.document, Genesis) else self.current
         return directory is not None and is_shared(directory)
 
     @property
     def is_final(self) -> bool:
-        """True for a complete genesis, whose hash any further signature would change."""
+        """Whether the document is a fully signed genesis, whose hash any further signature would change."""
         return isinstance(self.document, Genesis) and not self.lacks()
 
     @property
     def signer_key_ids(self) -> list[str]:
-        """The IDs of the keys that have signed; for a genesis, in either round."""
+        """The ids of the keys that have signed the document or, for a genesis, its embedded directory."""
         document = self.document
         first_round = document.directory.signatures if isinstance(document, Genesis) else ()
         return sorted({item.key_id for item in (*first_round, *document.signatures)})
 
     @property
     def title(self) -> str:
-        """What the document is, for people."""
+        """A short human-readable description of the document."""
         document = self.document
         if isinstance(document, Genesis):
             return f"the genesis of world {document.world_id}"
@@ -94,7 +95,7 @@ class Draft:
         return f"the revocation of key {self.name_of(document.key_id)} ({printable(str(document.reason))})"
 
     def name_of(self, key_id: str) -> str:
-        """Returns a key id, behind the name of the key where it has one."""
+        """Format a key id for display, together with the key's name if it is known."""
         if key_id in self.names:
             return f"{self.names[key_id]} ({key_id})"
         if key_id in self.claimed_names:
@@ -102,14 +103,17 @@ class Draft:
         return key_id
 
     def lacks(self) -> tuple[Lack, ...]:
-        """Returns what is missing for the thresholds, nothing when the document is complete."""
+        """Return the missing signatures of each signer group that is below its threshold.
+
+        The result is empty if the document is fully signed.
+        """
         if isinstance(self.document, Genesis):
-            # Signatures of a genesis cover those of its directory, so the directory comes first.
+            # A genesis is signed in two rounds, because its signatures cover those of its embedded directory.
             return self._lacks(self.document.directory) or self._lacks(self.document)
         return self._lacks(self.document)
 
     def missing(self) -> str:
-        """Returns who still has to sign, for people; empty when the document is complete."""
+        """Return a human-readable list of the signers that are still needed, or "" if the document is fully signed."""
         if self.is_shared:
             return self._missing_parties()
         groups = [
@@ -119,14 +123,14 @@ class Draft:
         return " and ".join(dict.fromkeys(groups))
 
     def may_sign(self, key_id: str) -> bool:
-        """True for a key whose signature counts."""
+        """Return whether a signature by this key counts toward one of the document's thresholds."""
         return any(key.key_id == key_id for keys, _ in self._groups() for key in keys)
 
     def signed(self, signer: Signer) -> Draft:
-        """Returns the draft with a signature more; Unauthorized when the key may not sign it.
+        """Return a copy of the draft with the signer's signature added. A complete genesis is returned unchanged.
 
-        Raises InvalidField for what would let one party of a shared world decide alone. A complete genesis is returned
-        unchanged.
+        Raises Unauthorized if the key may not sign the document, and InvalidField if the document would let one party
+        of a shared world decide alone.
         """
         if not self.may_sign(signer.key_id):
             may = ", ".join(dict.fromkeys(self.name_of(key.key_id) for keys, _ in self._groups() for key in keys))
@@ -145,7 +149,7 @@ class Draft:
         return dataclasses.replace(self, document=add_signature(document, signer))
 
     def merged(self, copy: Draft) -> Draft:
-        """Returns this draft with the signatures of a copy too; only those that verify onto this document are kept.
+        """Return this draft with the signatures of another copy added. Invalid signatures are dropped.
 
         A complete genesis stays unchanged, and an incomplete one adopts a complete copy exactly as it is.
         """
@@ -159,14 +163,14 @@ class Draft:
         if isinstance(mine, Genesis) and isinstance(theirs, Genesis):
             one = self._with(mine.directory, mine.directory.signatures)
             other = self._with(mine.directory, theirs.directory.signatures)
-            # A directory that is complete stays as it is: who has signed the genesis has signed its signatures too.
+            # Keep a complete directory as it is. Adding a signature to it would invalidate the genesis signatures.
             complete = (directory for directory in (one, other) if not self._lacks(directory))
             directory = next(complete, self._with(one, (*one.signatures, *other.signatures)))
             mine = dataclasses.replace(mine, directory=directory)
         return dataclasses.replace(self, document=self._with(mine, (*mine.signatures, *theirs.signatures)))
 
     def encode(self) -> bytes:
-        """Returns the draft as a file has it."""
+        """Serialize the draft in the file format that ``read_draft`` parses."""
         return encode_value(
             {
                 "document": encode(self.document),
@@ -185,7 +189,7 @@ class Draft:
         return dataclasses.replace(self, document=self._with(document, document.signatures))
 
     def _missing_parties(self) -> str:
-        """Return the missing signatures of a shared world, such as "ada and cy must sign; bo signs by joining"."""
+        """Describe the missing signatures in a shared world, such as "ada and cy must sign; bo signs by joining"."""
         joining: set[str] = set()
         replaced: set[str] = set()
         if isinstance(self.document, Directory) and self.current is not None:
@@ -216,7 +220,7 @@ class Draft:
         return "; ".join(filter(None, [", and ".join(demands), *newcomers]))
 
     def _groups(self) -> list[_Group]:
-        """Returns the groups of which a threshold each must sign."""
+        """Return the signer groups of the document. It is complete when every group has met its threshold."""
         document, current = self.document, self.current
         if isinstance(document, Genesis):
             return [(document.directory.governance, document.directory.governance_threshold)]
@@ -231,7 +235,7 @@ class Draft:
             # The new keys prove that they can sign the epoch after this one.
             groups.append((usable_governance(document, self.revoked), document.governance_threshold))
         if is_shared(current):
-            # A party comes in with its own signature, which its home gives when its nodes are in step.
+            # A joining party must sign too. It does so automatically once its nodes are in sync.
             new = set(governance_keys(document).values()).difference(governance_keys(current).values())
             groups += [((key,), 1) for key in document.governance if key.key_id in new]
         return groups
@@ -247,14 +251,18 @@ class Draft:
         return tuple(found)
 
     def _with(self, document: _T, signatures: Iterable[KeySignature]) -> _T:
-        """Returns the document with those of the signatures that verify under keys that may sign it."""
+        """Return a copy of the document that has only the valid ``signatures`` by keys that may sign it."""
         keys = {key.key_id: key.public_key for group, _ in self._groups() for key in group}
         valid = valid_signatures(signatures, keys, signed_bytes(document))
         return dataclasses.replace(document, signatures=tuple(valid[key_id] for key_id in sorted(valid)))
 
 
 def _apart(lacks: Sequence[Lack]) -> list[Lack]:
-    """Returns the same demand without what is said twice: one signature counts in each group that has its key."""
+    """Remove redundant requirements from a list of shortfalls, for display.
+
+    A signature counts in every group that contains its key. A key that must sign anyway is therefore deducted from the
+    other groups, and a requirement that an earlier one implies is dropped.
+    """
     needed = [lack.keys[0] for lack in lacks if len(lack.keys) == 1]
     found: list[Lack] = []
     for lack in lacks:
@@ -275,7 +283,7 @@ def _signed_names(draft: Draft) -> dict[str, str]:
 
 
 def read_draft(data: bytes, *, file: str) -> Draft:
-    """Returns the draft in a file without the signatures that do not verify; InvalidField for another file."""
+    """Parse a draft file, and drop any invalid signatures. Raises InvalidField if the data is not a valid draft."""
     try:
         found = decode_value(data)
         if not isinstance(found, dict):
@@ -290,7 +298,7 @@ def read_draft(data: bytes, *, file: str) -> Draft:
             claimed_names={str(key_id): str(name) for key_id, name in found["names"].items()},
         )
         if isinstance(draft.document, Directory) and draft.current is not None:
-            # What people are shown is how it differs from the directory that it names.
+            # Signers are shown the difference from ``current``, so that must be the document's real predecessor.
             check_proposal(draft.current, draft.document)
         return dataclasses.replace(draft.verified(), names=_signed_names(draft))
     except (AgentWorldError, LookupError, TypeError, ValueError, AttributeError) as error:
@@ -299,12 +307,12 @@ def read_draft(data: bytes, *, file: str) -> Draft:
 
 
 def same_document(one: Draft, other: Draft) -> bool:
-    """True when two drafts are copies of one document, with the same signatures or others."""
+    """Return whether two drafts hold the same document, ignoring signatures."""
     return bare(one.document) == bare(other.document)
 
 
 def bare(document: _T) -> _T:
-    """Returns a document without any signature, a genesis also without those of its directory."""
+    """Return a copy of the document without signatures. For a genesis, its directory's are removed too."""
     if isinstance(document, Genesis):
         document = dataclasses.replace(document, directory=unsigned(document.directory))
     return unsigned(document)

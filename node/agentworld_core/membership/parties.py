@@ -1,8 +1,8 @@
-"""Parties of a shared world: whose each member is, and how much one party may have.
+"""The parties of a shared world: which party owns each member, and the limits on a party's power.
 
-A party is one home with one governance key. Its validators are called ``<party>-<number>``, and each has two labels
-among its roles in the directory: the id of that key, and its address. They are labels and no fields so that nodes and
-clients of every release read the directory.
+A party is an independent control plane with one governance key. Its validators are named ``<party>-<number>``. Each has
+two labels among its roles in the membership directory: the id of the governance key, and the validator's address. We
+use labels instead of new fields so that nodes and clients of every release can decode the directory.
 """
 
 from __future__ import annotations
@@ -26,23 +26,27 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.messages import Directory, Member
 
+# With fewer parties, one of them has at least a third of the votes and can halt a Byzantine world.
 ENOUGH_PARTIES = 4
 _REACHED_AT = "address="
 
 
 def party_named(member_id: str) -> str:
-    """Returns the party to which an id belongs, empty for one that is not ``<party>-<number>``."""
+    """Return the party name in a member id of the form ``<party>-<number>``, or an empty string for other ids."""
     party, _, number = member_id.rpartition("-")
     return party if number.isdecimal() else ""
 
 
 def party_of(member: Member) -> str:
-    """Returns the party of a member, empty in a world that is not shared."""
+    """Return the name of the party that owns a member, or an empty string if the world is not shared."""
     return party_named(member.member_id) if governance_of(member) else ""
 
 
 def address_of(member: Member) -> str:
-    """Returns where others dial a member; empty for one that only dials them, or that names no address."""
+    """Return the address at which peers dial a member, or an empty string if it has no well-formed address.
+
+    A member without an address makes only outbound connections.
+    """
     address = label_of(member, _REACHED_AT)
     return address if re.fullmatch(ADDRESS_PATTERN, address) else ""
 
@@ -53,14 +57,14 @@ def addresses_of(directory: Directory) -> dict[str, str]:
 
 
 def labelled(member: Member, *, governance: str, address: str) -> Member:
-    """Returns a member as a shared world lists it: with the key id of its party, and its address."""
+    """Return a copy of the member whose roles hold its party's governance key id and its address, if any."""
     roles = [role for role in member.roles if not role.startswith((GOVERNED_BY, _REACHED_AT))]
     labels = [GOVERNED_BY + governance, *([_REACHED_AT + address] if address else [])]
     return dataclasses.replace(member, roles=(*roles, *labels))
 
 
 def parties(directory: Directory) -> dict[str, tuple[Member, ...]]:
-    """Returns the members of each party, in the order of the directory; nothing for a world that is not shared."""
+    """Group the members by party name, in directory order. The result is empty if the world is not shared."""
     found: dict[str, tuple[Member, ...]] = {}
     for member in directory.members if is_shared(directory) else ():
         found[party_of(member)] = (*found.get(party_of(member), ()), member)
@@ -68,28 +72,38 @@ def parties(directory: Directory) -> dict[str, tuple[Member, ...]]:
 
 
 def governance_keys(directory: Directory) -> dict[str, str]:
-    """Returns the id of the governance key of each party."""
+    """Return the governance key id of each party, by party name."""
     return {party: governance_of(members[0]) for party, members in parties(directory).items()}
 
 
 def key_names(directory: Directory) -> dict[str, str]:
-    """Returns the party of each governance key by key id, which is what people call these keys."""
+    """Return the party name for each governance key id, for displaying keys to users."""
     return {key_id: party for party, key_id in governance_keys(directory).items()}
 
 
 def seats(directory: Directory) -> tuple[object, ...]:
-    """Returns what only people change: who is a member with which weight, and by which rules all decide."""
+    """Return the members' ids and weights, the governance threshold, the fault model and the protocol version.
+
+    The result is meant for comparing directories. A change to any of these values needs manual approval.
+    """
     weights = [(member.member_id, member.weight) for member in directory.members]
     return weights, directory.governance_threshold, directory.fault_model, directory.rules
 
 
 def majority(count: int) -> int:
-    """Returns the threshold that is advised for so many parties: from three on, one may lose its key."""
+    """Return the recommended governance threshold for ``count`` parties, which is a simple majority.
+
+    With three or more parties, it tolerates the loss of one key.
+    """
     return count // 2 + 1
 
 
 def check_shares(directory: Directory) -> None:
-    """Raises InvalidField unless all members and keys belong to a party, and no party can decide alone."""
+    """Verify that every member and key belongs to one party, and that no party can decide alone.
+
+    A party must have less voting weight than a quorum, and the governance threshold must be at least 2. Raises
+    InvalidField otherwise.
+    """
     found, keys = parties(directory), governance_keys(directory)
     if not found or "" in found:
         raise InvalidField("must all belong to a party", field="members", remedy="admit a party by its card")
@@ -112,7 +126,10 @@ def check_shares(directory: Directory) -> None:
 
 
 def risks(directory: Directory) -> Iterator[str]:
-    """Yields what people should know who run a world in these shares; nothing for one that is not shared."""
+    """Yield a warning for each availability or safety risk in the directory of a shared world.
+
+    An example is a party whose absence halts the world. Yields nothing if the world is not shared.
+    """
     found, total = _weights(parties(directory)), total_weight(directory)
     needed = [party for party, weight in found.items() if total - weight < quorum_weight(directory)]
     if needed:
@@ -136,7 +153,10 @@ def address_scope_warnings(directory: Directory) -> Iterator[str]:
 
 
 def address_warnings(addresses: Mapping[str, str]) -> dict[str, str]:
-    """Return a warning for each member whose address is invalid or too local. Both maps go by member ID."""
+    """Return a warning for each member whose address is invalid, or too local for the others to dial.
+
+    Both the argument and the result are keyed by member id.
+    """
     return _local_addresses(addresses) | _invalid_addresses(addresses)
 
 
@@ -158,7 +178,10 @@ def _local_addresses(addresses: Mapping[str, str]) -> dict[str, str]:
 
 
 def without(current: Directory, names: Collection[str]) -> DirectoryChanges:
-    """Returns the change by which these parties or validators leave; a party's key goes with its last validator."""
+    """Return the directory changes that remove the named parties or validators.
+
+    A party's governance key is removed with its last validator. Raises NotFound for an unknown name.
+    """
     for name in names:
         if not any(name in (member.member_id, party_of(member)) for member in current.members):
             known = ", ".join([*parties(current), *(member.member_id for member in current.members)])

@@ -1,6 +1,8 @@
-"""The two texts by which parties come together: a card says who one is, an invitation where a world is.
+"""Cards and invitations: the two tokens that parties exchange to set up a shared world.
 
-Neither is a secret. Each is one word that survives being mailed: line breaks, quoting and surrounding text are ignored.
+A card lists a party's public keys and validators. An invitation identifies a world and the addresses of its nodes.
+Neither is secret. Each is a single base32 word with a prefix and a checksum, so that it survives email: the parser
+ignores line breaks, quoting and surrounding text.
 """
 
 from __future__ import annotations
@@ -26,19 +28,20 @@ from agentworld_core.signing import Signer, key_id_of, verify_bytes
 CARD, INVITATION = "awcard1", "aw1"
 _DOMAIN = b"agentworld/v1/card\0"
 _CHECK_BYTES = 4
-# These bound the search in a long text. A card has about 600 letters for each validator.
+# Limits on the search in a long text. A card has about 600 letters per validator.
 _MAX_WORDS, _MAX_PIECES, _MAX_LETTERS = 8, 4096, 128 * 1024
-# Fewer letters after a prefix are prose, such as "the word that starts with aw1 is below".
+# If fewer letters follow a prefix, we treat it as prose, as in "the word that starts with aw1 is below".
 _MIN_DAMAGED_LETTERS = 24
 _WRONG = (AgentWorldError, ValueError, TypeError, AttributeError)
-"""What is raised where a text holds something else than it should."""
+"""The exceptions that parsing a malformed card or invitation can raise."""
 
 
 @dataclass(frozen=True)
 class Card:
-    """A party: its governance key and its validators, as a directory would list them.
+    """A party's self-signed description: its governance key and its validators, as a directory would list them.
 
-    ``signatures`` are public keys, each with its signature: the governance key, and key and identity of each validator.
+    ``signatures`` holds pairs of a public key and its signature. They prove possession of the governance key, and of
+    the signing key and network identity of each validator.
     """
 
     governance: KeyEntry
@@ -51,16 +54,16 @@ class Card:
         return party_of(self.members[0])
 
     def signed(self, signers: Iterable[Signer]) -> Card:
-        """Returns the card with the signatures of these keys."""
+        """Return a copy of the card that is signed by exactly these signers."""
         signatures = tuple((signer.public_key, signer.sign(self._signed_bytes())) for signer in signers)
         return Card(self.governance, self.members, signatures)
 
     def text(self) -> str:
-        """Returns the card as people send it."""
+        """Encode the card as the token that a user sends to other parties."""
         return _text(CARD, [*self._said(), [list(item) for item in self.signatures]])
 
     def check(self) -> None:
-        """Raises InvalidField unless it is of one party, and all keys that it names have signed it."""
+        """Raise InvalidField unless all validators belong to one party, and every listed key has signed the card."""
         owners = {(party_of(member), governance_of(member)) for member in self.members}
         if not self.members or not self.party or owners != {(self.party, key_id_of(self.governance.public_key))}:
             raise InvalidField("its validators are not those of one party")
@@ -78,7 +81,10 @@ class Card:
 
 
 def read_card(text: str, *, field: str) -> Card:
-    """Returns the card of a text once it has proved itself; InvalidField for any other text."""
+    """Find the card in a text, verify its signatures, and return it.
+
+    Raises InvalidField for ``field`` unless the text holds exactly one valid card.
+    """
     try:
         governance, members, signatures = _value(CARD, text)
         card = Card(
@@ -95,19 +101,25 @@ def read_card(text: str, *, field: str) -> Card:
 
 @dataclass(frozen=True, kw_only=True)
 class Invitation:
-    """A world and addresses of its nodes. While it is being founded, the hash is that of the genesis unsigned."""
+    """An invitation to a shared world: its id, its genesis hash, and the addresses of some of its nodes.
+
+    While the world is still being founded, ``genesis_hash`` is the hash of the unsigned genesis.
+    """
 
     world_id: str
     genesis_hash: str
     peers: Sequence[str]
 
     def text(self) -> str:
-        """Returns the invitation as people send it."""
+        """Encode the invitation as the token that a user sends to other parties."""
         return _text(INVITATION, [self.world_id, bytes.fromhex(self.genesis_hash), list(self.peers)])
 
 
 def read_invitation(text: str, *, field: str) -> Invitation:
-    """Returns the invitation of a text; InvalidField for any other text."""
+    """Find the invitation in a text and return it.
+
+    Raises InvalidField for ``field`` unless the text holds exactly one valid invitation.
+    """
     try:
         world_id, pinned, peers = _value(INVITATION, text)
         if not isinstance(peers, list) or not all(re.fullmatch(ADDRESS_PATTERN, peer) for peer in peers):
@@ -121,14 +133,17 @@ def read_invitation(text: str, *, field: str) -> Invitation:
 
 
 def _text(prefix: str, value: Value) -> str:
-    # Base 32, since chat programs and terminals make something else of - and _.
+    # Use base32, because chat programs and terminals give the - and _ of URL-safe base64 a special meaning.
     data = encode_value(value)
     return prefix + base64.b32encode(data + digest(data)[:_CHECK_BYTES]).decode().rstrip("=").lower()
 
 
 def _value(prefix: str, text: str) -> Any:
-    """Return the value of the one word with this prefix in a text, such as a whole e-mail."""
-    # Mail programs wrap and quote lines, so only letters and digits count. The checksum tells where the word ends.
+    """Find the token with this prefix in a text, such as a whole email, and return its decoded value.
+
+    Raises InvalidField if there is none, if it is damaged, or if there are several different ones.
+    """
+    # Mail programs wrap and quote lines, so we keep only letters and digits. The checksum shows where the token ends.
     pieces = re.findall("[a-z0-9]+", text.lower())
     letters, piece_ends = "".join(pieces), list(itertools.accumulate(map(len, pieces)))
     matches = list(itertools.islice(re.finditer(f"{prefix}(?=([a-z2-7]*))", letters), _MAX_WORDS))
@@ -152,7 +167,10 @@ def _value(prefix: str, text: str) -> Any:
 
 
 def _checked_word(letters: str, lengths: Iterable[int]) -> tuple[str, bytes] | None:
-    """Return the leading letters that end with their own checksum, and their payload. Only these lengths are tried."""
+    """Find the first of ``lengths`` at which the base32 ``letters`` end with a valid checksum.
+
+    Returns the letters up to that length and their decoded payload, or None if no length fits.
+    """
     decoded = base64.b32decode(letters + "a" * (-len(letters) % 8), casefold=True)
     for length in lengths:
         if length > min(len(letters), _MAX_LETTERS):

@@ -1,8 +1,10 @@
-"""Revocations: self-proving statements in a grow-only set.
+"""Key revocations: signed statements that nodes collect in a grow-only set.
 
-The signatures of governance prove a statement, so it may come from any node. It counts at once for live messages, and
-for blocks and certificates from the directory on that lists it. Every new directory lists all statements that its
-author knows. They stay provable that way after the governance keys that signed them are gone.
+A statement carries the signatures of governance, so it can be accepted from any node. It applies to live messages
+immediately. It applies to blocks and certificates from the first membership directory that lists it.
+
+Every new directory lists all statements that its author knows. The statements thus stay verifiable after the governance
+keys that signed them have been replaced.
 """
 
 from __future__ import annotations
@@ -24,14 +26,14 @@ def check_revocation(
     revoked_key_ids: Collection[str] = (),
     forced: bool = False,
 ) -> None:
-    """Raises a typed error unless the newest directory proves the statement, and governance can still sign after it.
+    """Verify a revocation against the latest membership directory. Raises an AgentWorldError if it is invalid.
 
-    The proof is the governance threshold of the directory, without keys revoked before, or an entry in the directory. A
-    key may sign its own revocation. ``forced`` skips the checks that enough usable governance keys remain, and that a
-    directory can list it.
+    The statement must either be listed in the directory, or be signed by its governance threshold. Keys in
+    ``revoked_key_ids`` do not count, except that a key may sign its own revocation.
 
-    Only the node that first receives a statement makes that check. Statements from other nodes have passed it and need
-    ``forced``, otherwise the sets of two nodes could differ for ever.
+    Unless ``forced`` is set, we also check that enough usable governance keys remain, and that a directory has room for
+    the entry. Only the node that first receives a statement should make these checks. Statements from other nodes must
+    be ``forced``, because the sets of two nodes could otherwise differ forever.
     """
     if statement.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=statement.world_id)
@@ -47,7 +49,7 @@ def check_revocation(
 
 
 def check_governance_remains(directory: Directory, key_id: str, *, revoked_key_ids: Collection[str] = ()) -> None:
-    """Raises StateMismatch when governance could sign no directory or revocation without this key."""
+    """Raise StateMismatch if revoking ``key_id`` would leave fewer usable governance keys than the threshold."""
     before = usable_governance(directory, revoked_key_ids)
     if all(key.key_id != key_id for key in before):
         return
@@ -62,14 +64,14 @@ def check_governance_remains(directory: Directory, key_id: str, *, revoked_key_i
 
 
 def set_hash(key_ids: Iterable[str]) -> str:
-    """Returns the content id of a set of revoked key ids, whatever their order."""
+    """Return the content id of a set of revoked key ids. It does not depend on their order."""
     return content_id(encode_value(sorted(set(key_ids))))
 
 
 class RevocationSet:
-    """The revocations that a node knows: a set that only grows and keeps the first statement for each key.
+    """The revocations that a node knows: a grow-only set that keeps the first statement for each key.
 
-    Every vote is checked against it, so what it says of itself is made once for each change.
+    Every vote is checked against this set, so the derived properties are cached until the next change.
     """
 
     def __init__(self, statements: Iterable[Revocation] = ()):
@@ -84,7 +86,7 @@ class RevocationSet:
         return key_id in self._statements
 
     def add(self, statement: Revocation) -> bool:
-        """Adds a checked statement; False when the key is revoked already."""
+        """Add a verified statement. Return False, and change nothing, if its key is already revoked."""
         if statement.key_id in self._statements:
             return False
         self._statements[statement.key_id] = statement
@@ -93,7 +95,7 @@ class RevocationSet:
         return True
 
     def get(self, key_id: str) -> Revocation | None:
-        """Returns the statement that revokes the key, or None."""
+        """Return the statement that revokes the key, or None if the key is not revoked."""
         return self._statements.get(key_id)
 
     @cached_property
@@ -103,7 +105,7 @@ class RevocationSet:
 
     @cached_property
     def hash(self) -> str:
-        """The content id of the set of key ids: equal on two nodes that know the same revocations."""
+        """The content id of the set of key ids. Two nodes with the same revoked keys have the same hash."""
         return set_hash(self._statements)
 
     @cached_property
@@ -112,5 +114,5 @@ class RevocationSet:
         return tuple(self._statements[key_id] for key_id in sorted(self._statements))
 
     def as_message(self, world_id: str) -> Revocations:
-        """Returns all statements, sorted by key id."""
+        """Return a ``Revocations`` message with all statements, sorted by key id."""
         return Revocations(world_id=world_id, statements=self.statements)

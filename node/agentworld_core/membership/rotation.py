@@ -1,15 +1,15 @@
-"""Key rotation in small steps. Each step follows from the current state, so rotation continues after a crash.
+"""Crash-safe key rotation, as a state machine that derives each step from the observed state.
 
-    make the key → a directory that trusts it → nodes confirm → switch signing → old key retires for the overlap
-    → a directory that drops it
+    create the key → publish a directory that trusts it → wait for the nodes to confirm → switch signing
+    → keep the old key trusted for the overlap period → publish a directory that drops it
 
-The caller, called the home, is the operator or the local supervisor. It plans the next step of every MembershipKey
-again and again. The state does not show since when a key has been trusted or in use, so the home stores these times
-(``RotationProgress``). If it loses them, the wait starts again. A revoked key is replaced at once by the next
-generation, without waiting for confirmations.
+The control plane (the operator or the supervisor) plans the next step of every MembershipKey on each reconcile. The
+observed state does not show since when a key has been trusted or in use, so the control plane stores these times in
+``RotationProgress``. If it loses them, the waits restart. A revoked key is replaced by the next generation immediately,
+without waiting for confirmations.
 
-As in TUF, an old governance key ends with the directory that brings the new one. If both governed for a while, one
-person would give two of the signatures that a threshold asks for.
+As in TUF, a governance key has no overlap: the directory that adds the new key removes the old one. If both were valid,
+a single key holder could provide two of the signatures that the threshold requires.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from agentworld_core.membership.directory import DirectoryChanges, find_member, 
 from agentworld_core.messages import MAX_MEMBER_KEYS, Directory, KeyEntry, RevokedKey
 
 CONFIRM_TIMEOUT_MS = 60_000
-"""From then on a quorum of the validators is enough to confirm a directory."""
+"""After this time, confirmation of a new key by a quorum of the validators is enough. Before it, all must confirm."""
 
 _MAY_NOT_LEAVE = "may not leave"
 _WAITS = {
@@ -40,7 +40,7 @@ _WAITS = {
 
 
 class KeyState(enum.Enum):
-    """The stage of a generation of a key."""
+    """The lifecycle stage of one generation of a key."""
 
     PENDING = "Pending"
     TRUSTED = "Trusted"
@@ -52,9 +52,10 @@ class KeyState(enum.Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class NodeReport:
-    """Report of a node about itself: the epoch it is in and the one that a block has announced (0: none), its keys.
+    """The membership state that a node reports about itself.
 
-    ``revoked`` are the key ids that it knows to be revoked, ``rules`` the newest rules of worlds that it knows.
+    ``epoch`` is its active epoch, and ``pending_epoch`` the one that a block has scheduled, or 0. ``revoked`` holds the
+    key ids that it knows to be revoked. ``rules`` is the highest protocol version that it supports.
     """
 
     epoch: int
@@ -68,7 +69,10 @@ class NodeReport:
 
 @dataclass(frozen=True, kw_only=True)
 class RotationProgress:
-    """The state that the home stores between runs. Its loss only makes rotation slower."""
+    """Since when the new key has been trusted and has been signing, as stored by the control plane between reconciles.
+
+    Losing this state only makes the rotation slower.
+    """
 
     trusted_key_id: str | None = None
     trusted_epoch: int | None = None
@@ -79,10 +83,10 @@ class RotationProgress:
 
 @dataclass(frozen=True, kw_only=True)
 class KeyRing:
-    """All generations of one MembershipKey in order, the key that signs, and how far its rotation is.
+    """All generations of one MembershipKey in ascending order, with the signing key and the rotation progress.
 
-    ``asked`` has the ``spec.generation`` for which each was made. The clock and revocations make generations that
-    no manifest asked for, so the number of a generation may be ahead of it.
+    ``asked`` maps each generation to the ``spec.generation`` for which it was created. Scheduled rotations and
+    revocations create generations that no manifest requested, so a generation can be ahead of the spec.
     """
 
     generations: tuple[KeyEntry, ...] = ()
@@ -92,28 +96,29 @@ class KeyRing:
 
     @property
     def newest(self) -> KeyEntry | None:
-        """The generation with the highest number."""
+        """The key with the highest generation, or None if the ring is empty."""
         return self.generations[-1] if self.generations else None
 
     @property
     def active(self) -> KeyEntry | None:
-        """The generation that signs."""
+        """The key that currently signs, or None if there is none."""
         return self.by_id(self.active_key_id)
 
     def by_id(self, key_id: str) -> KeyEntry | None:
-        """Returns the generation with that key id."""
+        """Return the key with this id, or None if it is not in the ring."""
         return next((item for item in self.generations if item.key_id == key_id), None)
 
 
 @dataclass(frozen=True, kw_only=True)
 class RotationInputs:
-    """One MembershipKey, its desired ``generation``, and the current state.
+    """The input for planning the rotation of one MembershipKey: its desired ``generation`` and the observed state.
 
-    ``member_id`` is the validator that signs with the key, None for a governance key. One that only stores ``votes``
-    never, so no directory lists its keys, and nothing waits for one that does. ``current`` is the directory in
-    force, ``pending`` one that is submitted or scheduled. ``reports`` are those of the validators that answer, by node
-    id. ``revoked`` are all known revocations, also those that no directory lists yet. ``now_ms`` and the
-    stored times are wall time.
+    - ``member_id`` is the validator that signs with the key, or None for a governance key.
+    - ``current`` is the active membership directory, and ``pending`` one that is submitted or scheduled.
+    - ``reports`` holds the reports of the reachable validators, by node id.
+    - ``revoked`` holds all known revocations, including those that no directory lists yet.
+    - ``now_ms`` is wall-clock time, like the stored times.
+    - ``votes`` is False for a storage-only validator. No directory lists its keys, so we do not wait for one.
     """
 
     ring: KeyRing
@@ -127,12 +132,12 @@ class RotationInputs:
     now_ms: int
     votes: bool = True
     lost: bool = False
-    """Whether nodes trust keys of it alone that the home does not have."""
+    """Whether the control plane holds none of the keys that the nodes trust for this MembershipKey."""
 
 
 @dataclass(frozen=True)
 class Rotation:
-    """The next step, the state to store for the next run, and every generation with its stage."""
+    """The plan for one MembershipKey: the next step, the progress to store, and the stage of every generation."""
 
     step: Step
     progress: RotationProgress
@@ -140,17 +145,17 @@ class Rotation:
 
     @property
     def ended(self) -> list[str]:
-        """The ids of the keys that no directory in force trusts any more."""
+        """The ids of the retired and the revoked keys."""
         return [key.key_id for key, state in self.keys if state in (KeyState.RETIRED, KeyState.REVOKED)]
 
 
 def plan_rotation(given: RotationInputs) -> Rotation:
-    """Returns the next step towards the desired generation."""
+    """Plan the next step that rotates a MembershipKey toward its desired generation."""
     return _RotationPlan(given).result()
 
 
 class _RotationPlan:
-    """One plan. The methods are the steps in their order. Each returns None when it has nothing to do."""
+    """A single planning run. It tries the stages in order, and a stage returns None if it has nothing left to do."""
 
     def __init__(self, given: RotationInputs):
         self.given = given
@@ -179,16 +184,16 @@ class _RotationPlan:
         return self._confirm(new) or self._switch(new) or self._retire(new) or Done()
 
     def _target(self) -> int:
-        """The desired generation, or the first later one that can still be used."""
+        """Return the desired generation or, if that is unusable, the first later one that is usable."""
         target = self.given.generation
         while self._is_spent(target):
             target += 1
         return target
 
     def _is_spent(self, generation: int) -> bool:
-        """True for a key that is revoked, was replaced, or is lost: an old key is not used again, nor its number.
+        """Return whether a generation is revoked, replaced or lost. Neither its key nor its number may be reused.
 
-        The home may have been set back to a time before the key of a validator was replaced.
+        A replaced generation can be requested if the control plane was restored to a state from before the replacement.
         """
         key, member_id = self.by_generation.get(generation), self.given.member_id
         if key is not None and key.key_id in self.revoked:
@@ -202,7 +207,11 @@ class _RotationPlan:
         return key.key_id in (progress.trusted_key_id, progress.signing_key_id) and not _lists(member.keys, key.key_id)
 
     def _before_joining(self, new: KeyEntry | None) -> Step:
-        """Plans for a validator that is no member yet. No directory lists its keys, so the newest one signs at once."""
+        """Plan the step for a validator that is not a member yet.
+
+        No directory lists its keys, so it can switch to the new key immediately, unless a pending directory already
+        admits it with an unrevoked key.
+        """
         waits = Wait("NotAMember", (self.given.member_id or "",)) if self.given.votes else Done()
         joins_with = self._keys_in(self.given.pending) if self.given.pending is not None else ()
         if any(key.key_id not in self.revoked for key in joins_with):
@@ -212,6 +221,7 @@ class _RotationPlan:
         return waits if self.given.ring.active_key_id == new.key_id else SwitchSigning(new.key_id)
 
     def _trust(self, new: KeyEntry) -> Step | None:
+        """Return the step that adds the new key to the directory, or None if the active directory lists it."""
         if _lists(self._keys_in(self.given.current), new.key_id):
             return None
         if self.given.pending is not None:
@@ -222,13 +232,15 @@ class _RotationPlan:
             return self._publish([new], reason)
         active = self.given.ring.active_key_id
         kept = [key for key in self._own_keys() if key.key_id not in self.revoked]
-        # A member has room for so many keys. The oldest retire before their overlap is over, but never one that signs.
+        # A member can have only MAX_MEMBER_KEYS keys. Drop the oldest before their overlap ends, but never the active
+        # one.
         idle = sorted((key for key in kept if key.key_id != active), key=lambda key: key.generation)
         retired = idle[: max(0, len(kept) + 1 - MAX_MEMBER_KEYS)]
         return self._publish([*(key for key in kept if key not in retired), new], reason)
 
     def _confirm(self, new: KeyEntry) -> Step | None:
-        # A key that is lost or revoked is replaced at once.
+        """Return a wait until the validators have activated the directory with the new key, or None to proceed."""
+        # Do not wait if signing has already switched, or if the old key is lost or revoked.
         active = self.given.ring.active_key_id
         if active in ("", new.key_id) or active in self.revoked:
             return None
@@ -246,6 +258,7 @@ class _RotationPlan:
         return Wait("NodesToConfirm", names, until_ms=deadline if self.given.now_ms < deadline else None)
 
     def _switch(self, new: KeyEntry) -> Step | None:
+        """Return the step that switches signing to the new key or waits for the node to do so, or None if done."""
         if self.given.ring.active_key_id != new.key_id:
             return SwitchSigning(new.key_id)
         if self.progress.signing_key_id != new.key_id:
@@ -257,13 +270,14 @@ class _RotationPlan:
         report = self.given.reports.get(self.given.member_id)
         if (report is not None and report.active_key_id == new.key_id) or not self._leftovers(new):
             return None
-        # The old key stays trusted until the node signs with the new one, even if it is away for long. Otherwise its
-        # votes would be invalid. A revoked key has no such wait.
+        # Keep the old key trusted until the node signs with the new one, however long the node is unreachable. Its
+        # votes would otherwise become invalid. We do not wait if all old keys are revoked.
         if all(key.key_id in self.revoked for key in self._leftovers(new)):
             return None
         return Wait("SignerToSwitch", (self.given.member_id,))
 
     def _retire(self, new: KeyEntry) -> Step | None:
+        """Return the step that waits for the overlap or drops the old keys, or None if none are left."""
         leftovers = self._leftovers(new)
         if not leftovers:
             return None
@@ -279,7 +293,7 @@ class _RotationPlan:
         kept = [key for key in self._own_keys() if not _lists(expired, key.key_id)]
         return self._publish(kept, f"drop generations before {new.generation}")
 
-    # Current state
+    # Helpers
 
     def _keys_in(self, directory: Directory) -> Sequence[KeyEntry]:
         if self.given.member_id is None:
@@ -288,7 +302,10 @@ class _RotationPlan:
         return member.keys if member is not None else ()
 
     def _own_keys(self, directory: Directory | None = None) -> list[KeyEntry]:
-        """The keys of this MembershipKey: all keys of the member, or the governance keys that this home has made."""
+        """Return the keys of this MembershipKey in a directory, by default the active one.
+
+        For a validator these are all keys of the member. For governance they are the governance keys in our ring.
+        """
         keys = self._keys_in(directory or self.given.current)
         if self.given.member_id is not None:
             return list(keys)
@@ -308,6 +325,7 @@ class _RotationPlan:
             )
 
     def _publish(self, own_keys: Sequence[KeyEntry], reason: str) -> DirectoryChanges:
+        """Return the directory changes that set this MembershipKey's keys to ``own_keys`` and list all revocations."""
         current = self.given.current
         if self.given.member_id is not None:
             members = with_keys(current, self.given.member_id, own_keys)
@@ -322,7 +340,7 @@ class _RotationPlan:
         trusted = _lists(self._keys_in(self.given.current), item.key_id)
         newer = active is None or item.generation > active.generation
         if not trusted and (self.given.votes or item != active):
-            # The key with which a validator is to join waits; one that another has followed has ended.
+            # The active key of a validator that has not joined yet is pending. A superseded key is retired.
             waits = newer or (item == active and not self._own_keys())
             return KeyState.PENDING if waits else KeyState.RETIRED
         if item == active:
@@ -331,7 +349,7 @@ class _RotationPlan:
 
 
 def _not_after(now_ms: int, progress: RotationProgress) -> RotationProgress:
-    """Returns the progress without future times, which a corrected clock leaves behind."""
+    """Return the progress with its times capped at ``now_ms``. They can lie in the future after a clock correction."""
     trusted, signing = progress.trusted_since_ms, progress.signing_since_ms
     return dataclasses.replace(
         progress,
@@ -344,42 +362,48 @@ def _lists(keys: Sequence[KeyEntry], key_id: str) -> bool:
     return any(key.key_id == key_id for key in keys)
 
 
-# Steps of a membership plan. The home carries them out.
+# The steps of a membership plan, which the control plane executes.
 #
-# For ``DirectoryChanges`` it builds the next epoch (``next_directory``), has it signed, and submits it. The old and the
-# new keys sign a change of governance.
+# For a ``DirectoryChanges`` step, it builds the next epoch with ``next_directory``, collects the signatures, and
+# submits the directory. A change of governance is signed by both the old and the new keys.
 
 
 @dataclass(frozen=True)
 class MakeKey:
-    """Make the private key of this generation and store it under its own name."""
+    """Plan step: create the private key of this generation, and store it separately from the other generations."""
 
     generation: int
 
 
 @dataclass(frozen=True)
 class SwitchSigning:
-    """Sign with this key from now on, without a restart."""
+    """Plan step: make the key's owner sign with this key from now on, without a restart."""
 
     key_id: str
 
 
 @dataclass(frozen=True)
 class Wait:
-    """Do nothing until the state changes, or until the given time; ``missing`` names the nodes that must act first."""
+    """Plan step: do nothing until the state changes or ``until_ms`` is reached.
+
+    ``missing`` names the nodes that must act first.
+    """
 
     reason: str
     missing: tuple[str, ...] = ()
     until_ms: int | None = None
 
     def message(self, *, until: str) -> str:
-        """Returns the wait in words; ``until`` is its time as the home writes it."""
+        """Return a human-readable explanation of the wait. ``until`` is ``until_ms``, formatted by the caller."""
         return _WAITS.get(self.reason, self.reason).format(names=", ".join(self.missing), until=until)
 
 
 @dataclass(frozen=True)
 class RefusedChange:
-    """The plan refuses a change. The message names a way to make it; ``what`` is the action refused for ``names``."""
+    """Plan step: a requested membership change is refused, and ``message`` explains how to make it possible.
+
+    ``names`` are the affected members, and ``what`` completes a sentence about them, such as "may not leave".
+    """
 
     reason: str
     message: str
@@ -388,18 +412,18 @@ class RefusedChange:
 
     @property
     def is_removal(self) -> bool:
-        """True when the refused change is that members leave."""
+        """Whether the refused change is the removal of members."""
         return self.what == _MAY_NOT_LEAVE
 
 
 @dataclass(frozen=True)
 class Done:
-    """The current state is the desired one."""
+    """Plan step: nothing to do, because the observed state matches the desired state."""
 
 
 Step = MakeKey | DirectoryChanges | SwitchSigning | Wait | RefusedChange | Done
 
 
 def is_at_rest(step: Step) -> bool:
-    """True when a rotation has nothing to do, or only waits for the end of the overlap or for its member to join."""
+    """Return whether a rotation is finished, or only waits for the overlap to end or for its validator to join."""
     return isinstance(step, Done) or (isinstance(step, Wait) and step.reason in ("Overlap", "NotAMember"))
