@@ -22,8 +22,8 @@ from agentworld_control.health_checks import STALLED_MS
 from agentworld_control.observed import ObservedWorld
 from agentworld_core.dataclass import dataclass
 from agentworld_core.hashing import content_id
-from agentworld_core.membership.parties import parties
-from agentworld_core.membership.rotation import Wait, is_at_rest
+from agentworld_core.membership.parties import members_by_party
+from agentworld_core.membership.rotation import Wait, is_idle
 from agentworld_core.planning.rollout import PARTY_TURN_MS
 
 # The maximum number of waits whose deadlines are stored in the status.
@@ -152,7 +152,9 @@ def _wait_id(observed: ObservedWorld, wait: Condition) -> str:
 def _timeout_ms(observed: ObservedWorld, wait: Condition) -> int:
     """Return how many milliseconds a wait may last without progress."""
     if wait.reason == reasons.ROLLING and observed.directory is not None:
-        return STALLED_MS + PARTY_TURN_MS * len(parties(observed.directory))  # each party first waits for its turn
+        return STALLED_MS + PARTY_TURN_MS * len(
+            members_by_party(observed.directory)
+        )  # each party first waits for its turn
     return STALLED_MS
 
 
@@ -172,5 +174,5 @@ def _describe_rotations(observed: ObservedWorld) -> Iterator[str]:
     """Yield a description of each key rotation that is blocked, with the event that it is waiting for."""
     rotations = observed.membership.plan.rotations if observed.membership.plan else {}
     for name, rotation in rotations.items():
-        if isinstance(rotation.step, Wait) and not is_at_rest(rotation.step):
+        if isinstance(rotation.step, Wait) and not is_idle(rotation.step):
             yield f"key {name}: {rotation.step.message(until='')}"

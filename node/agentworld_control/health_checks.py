@@ -25,8 +25,8 @@ from agentworld_control.observed import ObservedWorld
 from agentworld_core.consensus.status import CATCHING_UP, CLOCKS_DIFFER
 from agentworld_core.membership.directory import is_quorum, quorum_weight, total_weight, usable_governance
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import key_names, parties, party_of, risks
-from agentworld_core.membership.rotation import RefusedChange, is_at_rest
+from agentworld_core.membership.parties import key_names, members_by_party, party_of, risk_warnings
+from agentworld_core.membership.rotation import RefusedChange, is_idle
 from agentworld_core.messages import Directory, Genesis, Revocation, split_modules
 from agentworld_core.planning.immutable_fields import fixed_modules, not_effective, without_effect
 from agentworld_core.planning.membership import FORCE_REMOVE, OLDER_NODES, TOO_MANY_LEAVING
@@ -221,7 +221,7 @@ def check_remote_members(observed: ObservedWorld) -> Iterator[Condition]:
     if away := observed.others_away:
         message = f"others run these members, which are away or behind: {listing(away)}. Ask them to bring them back"
         yield false(reasons.FAULT_TOLERANT, reasons.OTHERS_AWAY, message)
-    if risk_message := _joined(risks(observed.membership.in_force)):
+    if risk_message := _joined(risk_warnings(observed.membership.in_force)):
         yield false(reasons.FAULT_TOLERANT, reasons.NO_FAULT_TOLERATED, risk_message)
 
 
@@ -404,7 +404,11 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
     if leaving and observed.refusal is None:
         yield true(kind, reasons.LEAVING, f"they leave the list of members, then their nodes stop: {listing(leaving)}")
     joining = [node.name for node in observed.topology.members if observed.directory and not observed.is_member(node)]
-    if observed.directory and observed.topology.party and observed.topology.party not in parties(observed.directory):
+    if (
+        observed.directory
+        and observed.topology.party
+        and observed.topology.party not in members_by_party(observed.directory)
+    ):
         message = "this party follows the world, and votes once the others have admitted it. Send one of them its card"
         if any(key_id in observed.membership.history.owners for key_id in observed.membership.active.values()):
             message = (
@@ -422,7 +426,7 @@ def check_progressing(observed: ObservedWorld) -> Iterator[Condition]:
         yield true(kind, reasons.STARTING, f"not ready yet: {listing(starting)}")
     rotations = observed.membership.plan.rotations if observed.membership.plan else {}
     # Skip rotations that need no action, such as one that only waits for the end of its overlap period.
-    rotating = [name for name, rotation in rotations.items() if not is_at_rest(rotation.step)]
+    rotating = [name for name, rotation in rotations.items() if not is_idle(rotation.step)]
     if rotating:
         yield true(kind, reasons.ROTATION, f"keys under way: {listing(rotating)}")
 

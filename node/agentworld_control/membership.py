@@ -38,7 +38,7 @@ from agentworld_control.signature_collector import (
 )
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField
-from agentworld_core.membership.cosigning import Cosigner, History
+from agentworld_core.membership.cosigning import Cosigner, MembershipHistory
 from agentworld_core.membership.directory import (
     FORKED,
     OUTDATED,
@@ -156,7 +156,7 @@ class MembershipResult:
     """The documents that still need signatures from governance keys that the backend does not have."""
     elsewhere: tuple[str, ...] = ()
     """The IDs of the remote members, which another party or backend runs."""
-    history: History = field(default_factory=History)
+    history: MembershipHistory = field(default_factory=MembershipHistory)
     """The key ownership and the last change of members, accumulated over all epochs up to ``directory``."""
 
     @property
@@ -204,7 +204,7 @@ class _MembershipReconciler:
         self._topology = observation.topology
         self._keys = {key.name: key for key in keys_in_use(observation.topology)}
         self._validators = [node for node in observation.topology.nodes if node.kind == "validator"]
-        self._history = History()
+        self._history = MembershipHistory()
         self._remote_members: list[str] = []
         self._reports = {
             name: NodeReport(
@@ -338,7 +338,7 @@ class _MembershipReconciler:
         if genesis is None:
             return None
         current = before.directory or genesis.directory
-        self._history = before.history if before.directory else History().then(None, current)
+        self._history = before.history if before.directory else MembershipHistory().then(None, current)
         for name, report in sorted(self._reports.items(), key=lambda item: (-item[1].epoch, item[0])):
             try:
                 while current.epoch < report.epoch:

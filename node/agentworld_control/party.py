@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from agentworld_control.backend import HasSigners
 from agentworld_core.ids import peer_id_of
 from agentworld_core.membership.directory import key_entry
-from agentworld_core.membership.parties import address_of, labelled
+from agentworld_core.membership.parties import address_of, with_party_labels
 from agentworld_core.membership.party_cards import Card, Invitation
 from agentworld_core.messages import Directory
 from agentworld_core.planning.genesis import member_of
@@ -34,7 +34,7 @@ def build_card(home: HasSigners, topology: Topology, identities: Mapping[str, Ed
         return None
     keys = {name: key_entry(signer.public_key, generation) for name, (generation, signer) in newest.items()}
     members = [
-        labelled(
+        with_party_labels(
             member_of(node, peer_id_of(identities[node.name].public_key), (keys[node.key],)),
             governance=keys[names[0]].key_id,
             address=node.address,

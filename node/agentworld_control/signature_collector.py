@@ -203,8 +203,10 @@ class PartySignatureCollector(SignatureCollector):
         again on top of a later epoch. ``statements`` are the fully signed revocations, by key ID.
         """
         cosigner = self._cosigner_with(statements)
-        await super().keep([*cosigner.decisions([*self._external_drafts, *self._stored_drafts]), *waiting], statements)
-        offered = [draft.document for draft in waiting if cosigner.offers(draft, self._gossiped)]
+        await super().keep(
+            [*cosigner.approved_changes([*self._external_drafts, *self._stored_drafts]), *waiting], statements
+        )
+        offered = [draft.document for draft in waiting if cosigner.should_broadcast(draft, self._gossiped)]
         # Nodes accept only one revocation per key. If another party is still collecting signatures for a key that we
         # have a complete revocation for, gossip ours as a draft, so that this party receives the signatures.
         gossiped_key_ids = [item.key_id for item in self._gossiped if isinstance(item, Revocation)]
@@ -225,7 +227,7 @@ class PartySignatureCollector(SignatureCollector):
         own_drafts = [
             item for item in self._revocations_in_progress(unsigned) if item.requester_id == unsigned.requester_id
         ]
-        return next(filter(self._cosigner_with(revoked).fits, own_drafts), unsigned).revoked_at_ms
+        return next(filter(self._cosigner_with(revoked).is_acceptable, own_drafts), unsigned).revoked_at_ms
 
     def _cosigner_with(self, revoked: Collection[str]) -> Cosigner:
         """Return a copy of the cosigner that also treats the given key IDs as revoked."""

@@ -24,7 +24,7 @@ from agentworld_core.membership.directory import (
     next_directory,
 )
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import governance_keys, parties
+from agentworld_core.membership.parties import governance_keys, members_by_party
 from agentworld_core.membership.rotation import KeyRing
 from agentworld_core.messages import Directory
 from agentworld_core.planning.genesis import member_of
@@ -64,7 +64,7 @@ def _restrict_to_party(point: RestorePoint, party: str) -> RestorePoint:
     key_id = governance_keys(point.directory).get(party)
     party_directory = dataclasses.replace(
         point.directory,
-        members=parties(point.directory).get(party, ()),
+        members=members_by_party(point.directory).get(party, ()),
         governance=tuple(key for key in point.directory.governance if key.key_id == key_id),
     )
     return dataclasses.replace(point, directory=party_directory)

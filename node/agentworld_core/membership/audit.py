@@ -45,21 +45,21 @@ class AuditChain:
         self.sequence, self.hash = entry["sequence"], entry["hash"]
         return entry
 
-    def take(self, line: bytes) -> dict[str, Any]:
+    def verify_next(self, line: bytes) -> dict[str, Any]:
         """Parse a log line, verify that it is the next entry of the chain, and advance the chain to it.
 
         Returns the entry, or raises an AgentWorldError. The first line may have any sequence number, because nodes
         delete old entries. If it is entry 1, it must link to the genesis.
         """
-        entry = _read(line)
+        entry = _parse_entry(line)
         if self.sequence > 0 or entry["sequence"] <= 1:
             if entry["sequence"] != self.sequence + 1:
                 raise StateMismatch(f"must be {self.sequence + 1}", field="sequence", value=entry["sequence"])
             if self.hash and entry["previous_hash"] != self.hash:
                 raise HashMismatch(f"must be {self.hash}", field="previous_hash", value=entry["previous_hash"])
-        found = content_id(encode_value({name: value for name, value in entry.items() if name != "hash"}))
-        if entry["hash"] != found:
-            raise HashMismatch(f"the entry hashes to {found}", field="hash", value=entry["hash"])
+        computed_hash = content_id(encode_value({name: value for name, value in entry.items() if name != "hash"}))
+        if entry["hash"] != computed_hash:
+            raise HashMismatch(f"the entry hashes to {computed_hash}", field="hash", value=entry["hash"])
         self.sequence, self.hash = entry["sequence"], entry["hash"]
         return entry
 
@@ -69,7 +69,7 @@ def to_line(entry: Mapping[str, Any]) -> bytes:
     return json.dumps(entry, separators=(",", ":")).encode()
 
 
-def _read(line: bytes) -> dict[str, Any]:
+def _parse_entry(line: bytes) -> dict[str, Any]:
     try:
         entry = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -85,7 +85,7 @@ def _read(line: bytes) -> dict[str, Any]:
 def is_entry(line: bytes) -> bool:
     """Return whether a line is a well-formed audit entry with a correct hash, regardless of its place in the chain."""
     try:
-        AuditChain().take(line)
+        AuditChain().verify_next(line)
     except AgentWorldError:
         return False
     return True

@@ -15,7 +15,7 @@ from agentworld_core.membership.directory import key_in_directory
 from agentworld_core.messages import Directory
 from agentworld_core.signing import verify
 
-LONGEST_AHEAD_MS = 60_000
+MAX_CLOCK_SKEW_MS = 60_000
 
 
 @message(77, "revocation_checkpoint")
@@ -31,17 +31,17 @@ class RevocationCheckpoint:
     signature: Signature
 
 
-def check_checkpoint(said: RevocationCheckpoint, directory: Directory, revoked_key_ids: Collection[str]) -> None:
+def check_checkpoint(checkpoint: RevocationCheckpoint, directory: Directory, revoked_key_ids: Collection[str]) -> None:
     """Verify that a checkpoint is for this world, and that its member signed it with a trusted, unrevoked key.
 
     Raises an AgentWorldError otherwise.
     """
-    if said.world_id != directory.world_id:
-        raise WrongWorld("is another world", field="world_id", value=said.world_id)
-    key = key_in_directory(directory, said.node_id, said.key_id)
-    if said.key_id in revoked_key_ids:
-        raise KeyRevoked("is revoked", field="key_id", value=said.key_id)
-    verify(said, key.public_key)
+    if checkpoint.world_id != directory.world_id:
+        raise WrongWorld("is another world", field="world_id", value=checkpoint.world_id)
+    key = key_in_directory(directory, checkpoint.node_id, checkpoint.key_id)
+    if checkpoint.key_id in revoked_key_ids:
+        raise KeyRevoked("is revoked", field="key_id", value=checkpoint.key_id)
+    verify(checkpoint, key.public_key)
 
 
 class Checkpoints:
@@ -57,29 +57,32 @@ class Checkpoints:
         """Return the latest checkpoint of a member, or None if there is none."""
         return self._newest.get(node_id)
 
-    def is_newer(self, said: RevocationCheckpoint, now_ms: int) -> bool:
+    def is_newer(self, checkpoint: RevocationCheckpoint, now_ms: int) -> bool:
         """Return whether a checkpoint should replace the stored checkpoint of its member.
 
         The later timestamp normally wins. However, a checkpoint dated in the future always loses to one that is not, so
         that it does not outlive the correction of the member's clock. This must hold in both directions; otherwise two
         nodes with one checkpoint each would exchange them forever.
         """
-        known = self._newest.get(said.node_id)
-        if known is None:
+        stored = self._newest.get(checkpoint.node_id)
+        if stored is None:
             return True
-        latest = now_ms + LONGEST_AHEAD_MS
-        is_ahead, was_ahead = said.announced_at_ms > latest, known.announced_at_ms > latest
-        return was_ahead if is_ahead != was_ahead else said.announced_at_ms > known.announced_at_ms
+        latest_plausible_ms = now_ms + MAX_CLOCK_SKEW_MS
+        is_ahead, was_ahead = (
+            checkpoint.announced_at_ms > latest_plausible_ms,
+            stored.announced_at_ms > latest_plausible_ms,
+        )
+        return was_ahead if is_ahead != was_ahead else checkpoint.announced_at_ms > stored.announced_at_ms
 
-    def add(self, said: RevocationCheckpoint) -> None:
+    def add(self, checkpoint: RevocationCheckpoint) -> None:
         """Store a verified checkpoint, replacing the previous one of its member."""
-        self._newest[said.node_id] = said
+        self._newest[checkpoint.node_id] = checkpoint
 
-    def keep(self, node_ids: Collection[str]) -> None:
+    def retain(self, node_ids: Collection[str]) -> None:
         """Discard the checkpoints of all members that are not in ``node_ids``."""
-        self._newest = {name: said for name, said in self._newest.items() if name in node_ids}
+        self._newest = {name: checkpoint for name, checkpoint in self._newest.items() if name in node_ids}
 
     @property
     def hash(self) -> str:
         """A digest of the member ids and timestamps of the stored checkpoints, for comparison with other nodes."""
-        return content_id(encode_value(sorted([said.node_id, said.announced_at_ms] for said in self)))
+        return content_id(encode_value(sorted([checkpoint.node_id, checkpoint.announced_at_ms] for checkpoint in self)))

@@ -23,10 +23,10 @@ BYZANTINE = "Byzantine"
 CRASH = "Crash"
 FIRST_EPOCH = 1
 MAX_ACTIVATION_DELAY = 1024
-GOVERNED_BY = "governance="
+GOVERNANCE_PREFIX = "governance="
 """The prefix of the role that holds the governance key id of a member's party in a shared world (see ``parties``)."""
 _MAX_TOTAL_WEIGHT = 2**63 - 1
-_MODELS = f"use {BYZANTINE} or {CRASH}"
+_FAULT_MODEL_REMEDY = f"use {BYZANTINE} or {CRASH}"
 
 # The ``reason`` values for a rejected directory, where the error code is not specific enough. A wrong world, an invalid
 # signature and a revoked key have codes of their own.
@@ -62,7 +62,7 @@ def label_of(member: Member, prefix: str) -> str:
 
 def governance_of(member: Member) -> str:
     """Return the governance key id of the member's party, or an empty string if the world is not shared."""
-    return label_of(member, GOVERNED_BY)
+    return label_of(member, GOVERNANCE_PREFIX)
 
 
 def is_shared(directory: Directory) -> bool:
@@ -89,7 +89,7 @@ def quorum_of(total: int, fault_model: str) -> int:
         return total * 2 // 3 + 1
     if fault_model == CRASH:
         return total // 2 + 1
-    raise InvalidField("is not a fault model", field="fault_model", value=fault_model, remedy=_MODELS)
+    raise InvalidField("is not a fault model", field="fault_model", value=fault_model, remedy=_FAULT_MODEL_REMEDY)
 
 
 def f_plus_1_weight(directory: Directory) -> int:
@@ -205,20 +205,20 @@ def check_proposal(current: Directory, proposed: Directory) -> None:
     if proposed.epoch != current.epoch + 1:
         reason = OUTDATED if proposed.epoch <= current.epoch else EARLY
         remedy = "this change is in force, or another came first; then prepare it again" if reason == OUTDATED else None
-        says = f"the next epoch is {current.epoch + 1}"
-        raise StateMismatch(says, field="epoch", value=proposed.epoch, remedy=remedy, reason=reason)
+        problem = f"the next epoch is {current.epoch + 1}"
+        raise StateMismatch(problem, field="epoch", value=proposed.epoch, remedy=remedy, reason=reason)
     expected = directory_hash(current)
     if proposed.previous_hash != expected:
-        says = f"must be {expected}"
-        raise StateMismatch(says, field="previous_hash", value=proposed.previous_hash, reason=FORKED)
+        problem = f"must be {expected}"
+        raise StateMismatch(problem, field="previous_hash", value=proposed.previous_hash, reason=FORKED)
     check_shape(proposed)
     if proposed.rules < current.rules:
         raise StateMismatch(f"must be {current.rules} or more", field="rules", value=proposed.rules)
-    kept = {(item.key_id, item.statement) for item in proposed.revoked}
+    proposed_revocations = {(item.key_id, item.statement) for item in proposed.revoked}
     for item in current.revoked:
-        if (item.key_id, item.statement) not in kept:
-            says = "a revocation cannot be undone"
-            raise StateMismatch(says, field="revoked", value=item.key_id, reason=UNDOES_REVOCATION)
+        if (item.key_id, item.statement) not in proposed_revocations:
+            problem = "a revocation cannot be undone"
+            raise StateMismatch(problem, field="revoked", value=item.key_id, reason=UNDOES_REVOCATION)
 
 
 def governance_changed(current: Directory, proposed: Directory) -> bool:
@@ -250,10 +250,12 @@ def check_shape(directory: Directory) -> None:
     """
     check_id(directory.world_id, field="world_id")
     if directory.fault_model not in (BYZANTINE, CRASH):
-        raise InvalidField("is not a fault model", field="fault_model", value=directory.fault_model, remedy=_MODELS)
+        raise InvalidField(
+            "is not a fault model", field="fault_model", value=directory.fault_model, remedy=_FAULT_MODEL_REMEDY
+        )
     if not 0 <= directory.activation_delay <= MAX_ACTIVATION_DELAY:
-        says = f"must be 0 to {MAX_ACTIVATION_DELAY} blocks"
-        raise InvalidField(says, field="activation_delay", value=directory.activation_delay)
+        problem = f"must be 0 to {MAX_ACTIVATION_DELAY} blocks"
+        raise InvalidField(problem, field="activation_delay", value=directory.activation_delay)
     if directory.expires_at_ms is not None and directory.expires_at_ms <= directory.issued_at_ms:
         raise InvalidField("must be after issued_at_ms", field="expires_at_ms", value=directory.expires_at_ms)
     revoked = [item.key_id for item in directory.revoked]
@@ -272,16 +274,16 @@ def _check_members(directory: Directory, revoked: frozenset[str]) -> None:
     for index, member in enumerate(directory.members):
         field = f"members[{index}]"
         check_id(member.member_id, field=f"{field}.member_id")
-        _claim(member_ids, member.member_id, f"{field}.member_id")
+        _check_unique(member_ids, member.member_id, f"{field}.member_id")
         if member.peer_id:
-            _claim(peer_ids, member.peer_id, f"{field}.peer_id")
+            _check_unique(peer_ids, member.peer_id, f"{field}.peer_id")
         if member.weight < 1:
             raise InvalidField("must be at least 1", field=f"{field}.weight", value=member.weight)
         if not member.keys:
             raise InvalidField("must hold at least one key", field=f"{field}.keys", remedy="or remove the member")
         for position, key in enumerate(member.keys):
             _check_key(key, f"{field}.keys[{position}]", revoked)
-            _claim(key_ids, key.key_id, f"{field}.keys[{position}].key_id")
+            _check_unique(key_ids, key.key_id, f"{field}.keys[{position}].key_id")
     if total_weight(directory) > _MAX_TOTAL_WEIGHT:
         raise InvalidField("the weights together must fit 63 bits", field="members")
 
@@ -290,10 +292,10 @@ def _check_governance_keys(directory: Directory, revoked: frozenset[str]) -> Non
     key_ids: dict[str, str] = {}
     for index, key in enumerate(directory.governance):
         _check_key(key, f"governance[{index}]", revoked)
-        _claim(key_ids, key.key_id, f"governance[{index}].key_id")
+        _check_unique(key_ids, key.key_id, f"governance[{index}].key_id")
     if not 1 <= directory.governance_threshold <= len(directory.governance):
-        says = f"must be 1 to the number of governance keys ({len(directory.governance)})"
-        raise InvalidField(says, field="governance_threshold", value=directory.governance_threshold)
+        problem = f"must be 1 to the number of governance keys ({len(directory.governance)})"
+        raise InvalidField(problem, field="governance_threshold", value=directory.governance_threshold)
 
 
 def _check_key(key: KeyEntry, field: str, revoked: frozenset[str]) -> None:
@@ -305,11 +307,11 @@ def _check_key(key: KeyEntry, field: str, revoked: frozenset[str]) -> None:
         raise KeyRevoked("is revoked by the same epoch", field=f"{field}.key_id", value=key.key_id)
 
 
-def _claim(taken: dict[str, str], value: str, field: str) -> None:
+def _check_unique(fields_by_value: dict[str, str], value: str, field: str) -> None:
     """Record that ``field`` uses ``value``. Raises InvalidField if another field already does."""
-    if value in taken:
-        raise InvalidField(f"is already used at {taken[value]}", field=field, value=value)
-    taken[value] = field
+    if value in fields_by_value:
+        raise InvalidField(f"is already used at {fields_by_value[value]}", field=field, value=value)
+    fields_by_value[value] = field
 
 
 def _check_signers(document: Any, keys: Sequence[KeyEntry]) -> None:
@@ -319,7 +321,7 @@ def _check_signers(document: Any, keys: Sequence[KeyEntry]) -> None:
     seen: dict[str, str] = {}
     for index, (item, is_valid) in enumerate(results):
         field = f"signatures[{index}]"
-        _claim(seen, item.key_id, f"{field}.key_id")
+        _check_unique(seen, item.key_id, f"{field}.key_id")
         if item.key_id not in public_keys:
             raise Unauthorized("is not a governance key", field=f"{field}.key_id", value=item.key_id)
         if not is_valid:
@@ -335,8 +337,8 @@ def _check_governance(document: Any, directory: Directory, revoked_key_ids: Coll
     usable = {key.key_id for key in usable_governance(directory, revoked_key_ids)}
     count = sum(1 for item in document.signatures if item.key_id in usable)
     if count < directory.governance_threshold:
-        ever = {key.key_id for key in directory.governance}
-        if sum(1 for item in document.signatures if item.key_id in ever) >= directory.governance_threshold:
+        listed = {key.key_id for key in directory.governance}
+        if sum(1 for item in document.signatures if item.key_id in listed) >= directory.governance_threshold:
             raise KeyRevoked("are by governance keys that have been revoked", field="signatures")
         needed = f"{directory.governance_threshold} signatures of governance keys of epoch {directory.epoch}"
         raise Unauthorized(f"needs {needed}, has {count}", field="signatures", reason=UNSIGNED)
@@ -379,10 +381,12 @@ def next_directory(current: Directory, changes: DirectoryChanges, *, now_ms: int
         current,
         epoch=current.epoch + 1,
         previous_hash=directory_hash(current),
-        members=tuple(sorted((_without(m, revoked) for m in members), key=lambda member: member.member_id)),
+        members=tuple(
+            sorted((_without_revoked_keys(m, revoked) for m in members), key=lambda member: member.member_id)
+        ),
         fault_model=changes.fault_model or current.fault_model,
         rules=changes.rules or current.rules,
-        governance=_usable(governance, revoked),
+        governance=_sorted_unrevoked(governance, revoked),
         governance_threshold=threshold,
         revoked=tuple(revoked[key_id] for key_id in sorted(revoked)),
         activation_delay=ACTIVATION_DELAY,
@@ -411,10 +415,10 @@ def with_keys(directory: Directory, member_id: str, keys: Iterable[KeyEntry]) ->
     )
 
 
-def _usable(keys: Iterable[KeyEntry], revoked: dict[str, RevokedKey]) -> tuple[KeyEntry, ...]:
+def _sorted_unrevoked(keys: Iterable[KeyEntry], revoked: dict[str, RevokedKey]) -> tuple[KeyEntry, ...]:
     return tuple(sorted((key for key in keys if key.key_id not in revoked), key=lambda key: key.key_id))
 
 
-def _without(member: Member, revoked: dict[str, RevokedKey]) -> Member:
-    kept = tuple(key for key in member.keys if key.key_id not in revoked)
-    return member if len(kept) == len(member.keys) else dataclasses.replace(member, keys=kept)
+def _without_revoked_keys(member: Member, revoked: dict[str, RevokedKey]) -> Member:
+    unrevoked = tuple(key for key in member.keys if key.key_id not in revoked)
+    return member if len(unrevoked) == len(member.keys) else dataclasses.replace(member, keys=unrevoked)

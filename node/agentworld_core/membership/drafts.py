@@ -19,21 +19,21 @@ from agentworld_core.codec import decode, decode_value, encode, encode_value, sc
 from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, Unauthorized
 from agentworld_core.membership.directory import check_proposal, governance_changed, is_shared, usable_governance
-from agentworld_core.membership.parties import check_shares, governance_keys, key_names
+from agentworld_core.membership.parties import check_party_limits, governance_keys, key_names
 from agentworld_core.messages import Directory, Genesis, KeyEntry, KeySignature, Revocation
 from agentworld_core.signing import Signer, add_signature, signed_bytes, unsigned, unsigned_id, valid_signatures
 from agentworld_core.terminal import printable
 
-WAITS_MS = 14 * 24 * 3_600_000
+DRAFT_LIFETIME_MS = 14 * 24 * 3_600_000
 """How long a document of a shared world waits for signatures. Expiry is the only way to withdraw one."""
 
 _T = TypeVar("_T", bound=Directory | Revocation | Genesis)
-_Group = tuple[Sequence[KeyEntry], int]
+_SignerGroup = tuple[Sequence[KeyEntry], int]
 """A signer group: its keys, and the number of them that must sign."""
 
 
 @dataclass(frozen=True)
-class Lack:
+class Shortfall:
     """The number of signatures that a signer group still needs, and the keys in it that have not signed yet."""
 
     count: int
@@ -61,10 +61,10 @@ class Draft:
         if isinstance(self.document, Genesis):
             return "genesis.cbor"
         # Parties may propose different documents at the same time, so the name includes a hash.
-        which = f"-{unsigned_id(self.document)[:8]}" if self.is_shared else ""
+        suffix = f"-{unsigned_id(self.document)[:8]}" if self.is_shared else ""
         if isinstance(self.document, Directory):
-            return f"directory-{self.document.epoch}{which}.cbor"
-        return f"revocation-{self.document.key_id}{which}.cbor"
+            return f"directory-{self.document.epoch}{suffix}.cbor"
+        return f"revocation-{self.document.key_id}{suffix}.cbor"
 
     @property
     def is_shared(self) -> bool:
@@ -102,29 +102,29 @@ class Draft:
             return f'{key_id} ("{printable(self.claimed_names[key_id])}", unverified)'
         return key_id
 
-    def lacks(self) -> tuple[Lack, ...]:
+    def lacks(self) -> tuple[Shortfall, ...]:
         """Return the missing signatures of each signer group that is below its threshold.
 
         The result is empty if the document is fully signed.
         """
         if isinstance(self.document, Genesis):
             # A genesis is signed in two rounds, because its signatures cover those of its embedded directory.
-            return self._lacks(self.document.directory) or self._lacks(self.document)
-        return self._lacks(self.document)
+            return self._shortfalls_of(self.document.directory) or self._shortfalls_of(self.document)
+        return self._shortfalls_of(self.document)
 
     def missing(self) -> str:
         """Return a human-readable list of the signers that are still needed, or "" if the document is fully signed."""
         if self.is_shared:
             return self._missing_parties()
         groups = [
-            f"{lack.count} more of {', '.join(self.name_of(key.key_id) for key in lack.keys) or 'no usable key'}"
-            for lack in self.lacks()
+            f"{shortfall.count} more of {', '.join(self.name_of(key.key_id) for key in shortfall.keys) or 'no usable key'}"
+            for shortfall in self.lacks()
         ]
         return " and ".join(dict.fromkeys(groups))
 
     def may_sign(self, key_id: str) -> bool:
         """Return whether a signature by this key counts toward one of the document's thresholds."""
-        return any(key.key_id == key_id for keys, _ in self._groups() for key in keys)
+        return any(key.key_id == key_id for keys, _ in self._signer_groups() for key in keys)
 
     def signed(self, signer: Signer) -> Draft:
         """Return a copy of the draft with the signer's signature added. A complete genesis is returned unchanged.
@@ -133,18 +133,20 @@ class Draft:
         of a shared world decide alone.
         """
         if not self.may_sign(signer.key_id):
-            may = ", ".join(dict.fromkeys(self.name_of(key.key_id) for keys, _ in self._groups() for key in keys))
+            allowed_names = ", ".join(
+                dict.fromkeys(self.name_of(key.key_id) for keys, _ in self._signer_groups() for key in keys)
+            )
             raise Unauthorized(
-                f"may not sign {self.title}", field="key", value=signer.key_id, remedy=f"use the key of {may}"
+                f"may not sign {self.title}", field="key", value=signer.key_id, remedy=f"use the key of {allowed_names}"
             )
         if self.is_final:
             return self
         document = self.document
         if self.is_shared and not isinstance(document, Revocation):
-            check_shares(document.directory if isinstance(document, Genesis) else document)
-        if isinstance(document, Genesis) and self._lacks(document.directory):
+            check_party_limits(document.directory if isinstance(document, Genesis) else document)
+        if isinstance(document, Genesis) and self._shortfalls_of(document.directory):
             document = dataclasses.replace(document, directory=add_signature(document.directory, signer))
-            if self._lacks(document.directory):
+            if self._shortfalls_of(document.directory):
                 return dataclasses.replace(self, document=document)
         return dataclasses.replace(self, document=add_signature(document, signer))
 
@@ -159,15 +161,22 @@ class Draft:
             verified_copy = copy.verified()
             if verified_copy.is_final:
                 return dataclasses.replace(self, document=verified_copy.document)
-        mine, theirs = self.document, copy.document
-        if isinstance(mine, Genesis) and isinstance(theirs, Genesis):
-            one = self._with(mine.directory, mine.directory.signatures)
-            other = self._with(mine.directory, theirs.directory.signatures)
+        ours, theirs = self.document, copy.document
+        if isinstance(ours, Genesis) and isinstance(theirs, Genesis):
+            our_directory = self._with_valid_signatures(ours.directory, ours.directory.signatures)
+            their_directory = self._with_valid_signatures(ours.directory, theirs.directory.signatures)
             # Keep a complete directory as it is. Adding a signature to it would invalidate the genesis signatures.
-            complete = (directory for directory in (one, other) if not self._lacks(directory))
-            directory = next(complete, self._with(one, (*one.signatures, *other.signatures)))
-            mine = dataclasses.replace(mine, directory=directory)
-        return dataclasses.replace(self, document=self._with(mine, (*mine.signatures, *theirs.signatures)))
+            complete = (
+                directory for directory in (our_directory, their_directory) if not self._shortfalls_of(directory)
+            )
+            directory = next(
+                complete,
+                self._with_valid_signatures(our_directory, (*our_directory.signatures, *their_directory.signatures)),
+            )
+            ours = dataclasses.replace(ours, directory=directory)
+        return dataclasses.replace(
+            self, document=self._with_valid_signatures(ours, (*ours.signatures, *theirs.signatures))
+        )
 
     def encode(self) -> bytes:
         """Serialize the draft in the file format that ``read_draft`` parses."""
@@ -184,9 +193,9 @@ class Draft:
         """Return the draft without the signatures that do not verify."""
         document = self.document
         if isinstance(document, Genesis):
-            directory = self._with(document.directory, document.directory.signatures)
+            directory = self._with_valid_signatures(document.directory, document.directory.signatures)
             document = dataclasses.replace(document, directory=directory)
-        return dataclasses.replace(self, document=self._with(document, document.signatures))
+        return dataclasses.replace(self, document=self._with_valid_signatures(document, document.signatures))
 
     def _missing_parties(self) -> str:
         """Describe the missing signatures in a shared world, such as "ada and cy must sign; bo signs by joining"."""
@@ -204,22 +213,22 @@ class Draft:
             return f"{name} (with its old key)" if key.key_id in replaced else name
 
         # A key that is being replaced is usually lost, so we name it only if the threshold cannot be met without it.
-        lacks = []
-        for lack in self.lacks():
-            available = tuple(key for key in lack.keys if key.key_id not in replaced)
-            lacks.append(Lack(lack.count, available) if len(available) >= lack.count else lack)
+        shortfalls = []
+        for shortfall in self.lacks():
+            available = tuple(key for key in shortfall.keys if key.key_id not in replaced)
+            shortfalls.append(Shortfall(shortfall.count, available) if len(available) >= shortfall.count else shortfall)
         demands, newcomers = [], []
-        for lack in _apart(lacks):
-            names = sorted(map(label, lack.keys))
-            if len(names) == 1 and lack.keys[0].key_id in joining:
+        for shortfall in _simplify_shortfalls(shortfalls):
+            names = sorted(map(label, shortfall.keys))
+            if len(names) == 1 and shortfall.keys[0].key_id in joining:
                 newcomers.append(f"{names[0]} signs by joining")
-            elif lack.count == len(names):
+            elif shortfall.count == len(names):
                 demands.append(" and ".join(filter(None, [", ".join(names[:-1]), names[-1]])) + " must sign")
             else:
-                demands.append(f"{lack.count} more of {', '.join(names) or 'no usable key'} must sign")
+                demands.append(f"{shortfall.count} more of {', '.join(names) or 'no usable key'} must sign")
         return "; ".join(filter(None, [", and ".join(demands), *newcomers]))
 
-    def _groups(self) -> list[_Group]:
+    def _signer_groups(self) -> list[_SignerGroup]:
         """Return the signer groups of the document. It is complete when every group has met its threshold."""
         document, current = self.document, self.current
         if isinstance(document, Genesis):
@@ -230,47 +239,53 @@ class Draft:
             # A key may sign its own revocation.
             revoked = [key_id for key_id in self.revoked if key_id != document.key_id]
             return [(usable_governance(current, revoked), current.governance_threshold)]
-        groups: list[_Group] = [(usable_governance(current, self.revoked), current.governance_threshold)]
+        groups: list[_SignerGroup] = [(usable_governance(current, self.revoked), current.governance_threshold)]
         if governance_changed(current, document):
             # The new keys prove that they can sign the epoch after this one.
             groups.append((usable_governance(document, self.revoked), document.governance_threshold))
         if is_shared(current):
             # A joining party must sign too. It does so automatically once its nodes are in sync.
-            new = set(governance_keys(document).values()).difference(governance_keys(current).values())
-            groups += [((key,), 1) for key in document.governance if key.key_id in new]
+            new_key_ids = set(governance_keys(document).values()).difference(governance_keys(current).values())
+            groups += [((key,), 1) for key in document.governance if key.key_id in new_key_ids]
         return groups
 
-    def _lacks(self, document: Directory | Revocation | Genesis) -> tuple[Lack, ...]:
-        signed = [item.key_id for item in document.signatures]
-        found = []
-        for keys, threshold in self._groups():
-            absent = tuple(key for key in keys if key.key_id not in signed)
-            count = threshold - (len(keys) - len(absent))
+    def _shortfalls_of(self, document: Directory | Revocation | Genesis) -> tuple[Shortfall, ...]:
+        signer_ids = [item.key_id for item in document.signatures]
+        shortfalls = []
+        for keys, threshold in self._signer_groups():
+            unsigned_keys = tuple(key for key in keys if key.key_id not in signer_ids)
+            count = threshold - (len(keys) - len(unsigned_keys))
             if count > 0:
-                found.append(Lack(count, absent))
-        return tuple(found)
+                shortfalls.append(Shortfall(count, unsigned_keys))
+        return tuple(shortfalls)
 
-    def _with(self, document: _T, signatures: Iterable[KeySignature]) -> _T:
+    def _with_valid_signatures(self, document: _T, signatures: Iterable[KeySignature]) -> _T:
         """Return a copy of the document that has only the valid ``signatures`` by keys that may sign it."""
-        keys = {key.key_id: key.public_key for group, _ in self._groups() for key in group}
+        keys = {key.key_id: key.public_key for group, _ in self._signer_groups() for key in group}
         valid = valid_signatures(signatures, keys, signed_bytes(document))
         return dataclasses.replace(document, signatures=tuple(valid[key_id] for key_id in sorted(valid)))
 
 
-def _apart(lacks: Sequence[Lack]) -> list[Lack]:
+def _simplify_shortfalls(shortfalls: Sequence[Shortfall]) -> list[Shortfall]:
     """Remove redundant requirements from a list of shortfalls, for display.
 
     A signature counts in every group that contains its key. A key that must sign anyway is therefore deducted from the
     other groups, and a requirement that an earlier one implies is dropped.
     """
-    needed = [lack.keys[0] for lack in lacks if len(lack.keys) == 1]
-    found: list[Lack] = []
-    for lack in lacks:
-        rest = lack.keys if len(lack.keys) == 1 else tuple(key for key in lack.keys if key not in needed)
-        count = lack.count - len(lack.keys) + len(rest)
-        if count > 0 and not any(one.count >= count and all(key in rest for key in one.keys) for one in found):
-            found.append(Lack(count, rest))
-    return found
+    required_keys = [shortfall.keys[0] for shortfall in shortfalls if len(shortfall.keys) == 1]
+    simplified: list[Shortfall] = []
+    for shortfall in shortfalls:
+        remaining_keys = (
+            shortfall.keys
+            if len(shortfall.keys) == 1
+            else tuple(key for key in shortfall.keys if key not in required_keys)
+        )
+        count = shortfall.count - len(shortfall.keys) + len(remaining_keys)
+        if count > 0 and not any(
+            earlier.count >= count and all(key in remaining_keys for key in earlier.keys) for earlier in simplified
+        ):
+            simplified.append(Shortfall(count, remaining_keys))
+    return simplified
 
 
 def _signed_names(draft: Draft) -> dict[str, str]:
@@ -285,17 +300,17 @@ def _signed_names(draft: Draft) -> dict[str, str]:
 def read_draft(data: bytes, *, file: str) -> Draft:
     """Parse a draft file, and drop any invalid signatures. Raises InvalidField if the data is not a valid draft."""
     try:
-        found = decode_value(data)
-        if not isinstance(found, dict):
+        content = decode_value(data)
+        if not isinstance(content, dict):
             raise InvalidField("is no map")
-        kind = schema_table().get(schema_number(found["document"]) or 0)
+        kind = schema_table().get(schema_number(content["document"]) or 0)
         if kind not in (Directory, Revocation, Genesis):
             raise InvalidField("holds another document")
         draft = Draft(
-            document=decode(kind, found["document"]),
-            current=decode(Directory, found["current"]) if found["current"] else None,
-            revoked=tuple(map(str, found["revoked"])),
-            claimed_names={str(key_id): str(name) for key_id, name in found["names"].items()},
+            document=decode(kind, content["document"]),
+            current=decode(Directory, content["current"]) if content["current"] else None,
+            revoked=tuple(map(str, content["revoked"])),
+            claimed_names={str(key_id): str(name) for key_id, name in content["names"].items()},
         )
         if isinstance(draft.document, Directory) and draft.current is not None:
             # Signers are shown the difference from ``current``, so that must be the document's real predecessor.
@@ -306,12 +321,12 @@ def read_draft(data: bytes, *, file: str) -> Draft:
         raise InvalidField(f"is no document to sign: {error}", field=file, remedy=remedy) from error
 
 
-def same_document(one: Draft, other: Draft) -> bool:
+def same_document(first: Draft, second: Draft) -> bool:
     """Return whether two drafts hold the same document, ignoring signatures."""
-    return bare(one.document) == bare(other.document)
+    return strip_signatures(first.document) == strip_signatures(second.document)
 
 
-def bare(document: _T) -> _T:
+def strip_signatures(document: _T) -> _T:
     """Return a copy of the document without signatures. For a genesis, its directory's are removed too."""
     if isinstance(document, Genesis):
         document = dataclasses.replace(document, directory=unsigned(document.directory))

@@ -15,7 +15,7 @@ from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.membership.addresses import ADDRESS_PATTERN, address_problem, scope_problem
 from agentworld_core.membership.directory import (
     CRASH,
-    GOVERNED_BY,
+    GOVERNANCE_PREFIX,
     DirectoryChanges,
     governance_of,
     is_shared,
@@ -27,11 +27,11 @@ from agentworld_core.membership.directory import (
 from agentworld_core.messages import Directory, Member
 
 # With fewer parties, one of them has at least a third of the votes and can halt a Byzantine world.
-ENOUGH_PARTIES = 4
-_REACHED_AT = "address="
+RECOMMENDED_PARTIES = 4
+_ADDRESS_PREFIX = "address="
 
 
-def party_named(member_id: str) -> str:
+def party_of_id(member_id: str) -> str:
     """Return the party name in a member id of the form ``<party>-<number>``, or an empty string for other ids."""
     party, _, number = member_id.rpartition("-")
     return party if number.isdecimal() else ""
@@ -39,7 +39,7 @@ def party_named(member_id: str) -> str:
 
 def party_of(member: Member) -> str:
     """Return the name of the party that owns a member, or an empty string if the world is not shared."""
-    return party_named(member.member_id) if governance_of(member) else ""
+    return party_of_id(member.member_id) if governance_of(member) else ""
 
 
 def address_of(member: Member) -> str:
@@ -47,7 +47,7 @@ def address_of(member: Member) -> str:
 
     A member without an address makes only outbound connections.
     """
-    address = label_of(member, _REACHED_AT)
+    address = label_of(member, _ADDRESS_PREFIX)
     return address if re.fullmatch(ADDRESS_PATTERN, address) else ""
 
 
@@ -56,24 +56,24 @@ def addresses_of(directory: Directory) -> dict[str, str]:
     return {member.member_id: address for member in directory.members if (address := address_of(member))}
 
 
-def labelled(member: Member, *, governance: str, address: str) -> Member:
+def with_party_labels(member: Member, *, governance: str, address: str) -> Member:
     """Return a copy of the member whose roles hold its party's governance key id and its address, if any."""
-    roles = [role for role in member.roles if not role.startswith((GOVERNED_BY, _REACHED_AT))]
-    labels = [GOVERNED_BY + governance, *([_REACHED_AT + address] if address else [])]
+    roles = [role for role in member.roles if not role.startswith((GOVERNANCE_PREFIX, _ADDRESS_PREFIX))]
+    labels = [GOVERNANCE_PREFIX + governance, *([_ADDRESS_PREFIX + address] if address else [])]
     return dataclasses.replace(member, roles=(*roles, *labels))
 
 
-def parties(directory: Directory) -> dict[str, tuple[Member, ...]]:
+def members_by_party(directory: Directory) -> dict[str, tuple[Member, ...]]:
     """Group the members by party name, in directory order. The result is empty if the world is not shared."""
-    found: dict[str, tuple[Member, ...]] = {}
+    by_party: dict[str, tuple[Member, ...]] = {}
     for member in directory.members if is_shared(directory) else ():
-        found[party_of(member)] = (*found.get(party_of(member), ()), member)
-    return found
+        by_party[party_of(member)] = (*by_party.get(party_of(member), ()), member)
+    return by_party
 
 
 def governance_keys(directory: Directory) -> dict[str, str]:
     """Return the governance key id of each party, by party name."""
-    return {party: governance_of(members[0]) for party, members in parties(directory).items()}
+    return {party: governance_of(members[0]) for party, members in members_by_party(directory).items()}
 
 
 def key_names(directory: Directory) -> dict[str, str]:
@@ -81,7 +81,7 @@ def key_names(directory: Directory) -> dict[str, str]:
     return {key_id: party for party, key_id in governance_keys(directory).items()}
 
 
-def seats(directory: Directory) -> tuple[object, ...]:
+def voting_config(directory: Directory) -> tuple[object, ...]:
     """Return the members' ids and weights, the governance threshold, the fault model and the protocol version.
 
     The result is meant for comparing directories. A change to any of these values needs manual approval.
@@ -98,52 +98,57 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def check_shares(directory: Directory) -> None:
+def check_party_limits(directory: Directory) -> None:
     """Verify that every member and key belongs to one party, and that no party can decide alone.
 
     A party must have less voting weight than a quorum, and the governance threshold must be at least 2. Raises
     InvalidField otherwise.
     """
-    found, keys = parties(directory), governance_keys(directory)
-    if not found or "" in found:
+    by_party, keys = members_by_party(directory), governance_keys(directory)
+    if not by_party or "" in by_party:
         raise InvalidField("must all belong to a party", field="members", remedy="admit a party by its card")
-    listed = [key.key_id for key in (*directory.governance, *(key for m in directory.members for key in m.keys))]
-    governing, revoked = [key.key_id for key in directory.governance], [item.key_id for item in directory.revoked]
+    listed_key_ids = [
+        key.key_id for key in (*directory.governance, *(key for m in directory.members for key in m.keys))
+    ]
+    governance_key_ids, revoked = (
+        [key.key_id for key in directory.governance],
+        [item.key_id for item in directory.revoked],
+    )
     if (
-        len(listed) != len(trusted_key_ids(directory))
-        or any(governance_of(member) != keys[party] for party, members in found.items() for member in members)
-        or sorted(governing) != sorted(key_id for key_id in keys.values() if key_id not in revoked)
+        len(listed_key_ids) != len(trusted_key_ids(directory))
+        or any(governance_of(member) != keys[party] for party, members in by_party.items() for member in members)
+        or sorted(governance_key_ids) != sorted(key_id for key_id in keys.values() if key_id not in revoked)
     ):
-        says = "must have one key of each party and no other, and no key may serve twice"
-        raise InvalidField(says, field="governance", remedy="admit a party by its card")
-    for party, weight in _weights(found).items():
+        problem = "must have one key of each party and no other, and no key may serve twice"
+        raise InvalidField(problem, field="governance", remedy="admit a party by its card")
+    for party, weight in _party_weights(by_party).items():
         if weight >= quorum_weight(directory):
-            says = f"{party} would have {weight} of {total_weight(directory)} votes, and decide alone"
-            raise InvalidField(says, field="members", remedy="give it fewer validators, or take in more parties")
-    if not 2 <= directory.governance_threshold <= len(governing):
-        says = f"must be 2 to {len(governing)}: no party may change the members alone"
-        raise InvalidField(says, field="--threshold", value=directory.governance_threshold)
+            problem = f"{party} would have {weight} of {total_weight(directory)} votes, and decide alone"
+            raise InvalidField(problem, field="members", remedy="give it fewer validators, or take in more parties")
+    if not 2 <= directory.governance_threshold <= len(governance_key_ids):
+        problem = f"must be 2 to {len(governance_key_ids)}: no party may change the members alone"
+        raise InvalidField(problem, field="--threshold", value=directory.governance_threshold)
 
 
-def risks(directory: Directory) -> Iterator[str]:
+def risk_warnings(directory: Directory) -> Iterator[str]:
     """Yield a warning for each availability or safety risk in the directory of a shared world.
 
     An example is a party whose absence halts the world. Yields nothing if the world is not shared.
     """
-    found, total = _weights(parties(directory)), total_weight(directory)
-    needed = [party for party, weight in found.items() if total - weight < quorum_weight(directory)]
-    if needed:
+    weights, total = _party_weights(members_by_party(directory)), total_weight(directory)
+    indispensable = [party for party, weight in weights.items() if total - weight < quorum_weight(directory)]
+    if indispensable:
         remedy = "give each party less than a third of the votes"
-        if len(found) < ENOUGH_PARTIES:
-            remedy = f"take in {'a fourth party' if len(found) == 3 else 'two more parties'}, if only as witness"
-        yield f"the world stops while {' or '.join(needed)} is away, or wants it to: {remedy}"
+        if len(weights) < RECOMMENDED_PARTIES:
+            remedy = f"take in {'a fourth party' if len(weights) == 3 else 'two more parties'}, if only as witness"
+        yield f"the world stops while {' or '.join(indispensable)} is away, or wants it to: {remedy}"
     addresses = list(addresses_of(directory).values())
-    if twice := next((address for address in addresses if addresses.count(address) > 1), None):
-        yield f"several validators have the address {twice}, where one at most is reached: give each its own"
+    if duplicate := next((address for address in addresses if addresses.count(address) > 1), None):
+        yield f"several validators have the address {duplicate}, where one at most is reached: give each its own"
     yield from _invalid_addresses(addresses_of(directory)).values()
-    if found and directory.fault_model == CRASH:
+    if weights and directory.fault_model == CRASH:
         yield f"with the fault model {CRASH} one party that lies can have two blocks decided at one height"
-    if found and directory.governance_threshold >= len(directory.governance):
+    if weights and directory.governance_threshold >= len(directory.governance):
         yield "all parties must sign: if one loses its governance key or refuses, the members never change again"
 
 
@@ -177,19 +182,23 @@ def _local_addresses(addresses: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def without(current: Directory, names: Collection[str]) -> DirectoryChanges:
+def removal_changes(current: Directory, names: Collection[str]) -> DirectoryChanges:
     """Return the directory changes that remove the named parties or validators.
 
     A party's governance key is removed with its last validator. Raises NotFound for an unknown name.
     """
     for name in names:
         if not any(name in (member.member_id, party_of(member)) for member in current.members):
-            known = ", ".join([*parties(current), *(member.member_id for member in current.members)])
-            raise NotFound("is no party and no member", field="NAME", value=name, remedy=f"use one of {known}")
+            valid_names = ", ".join([*members_by_party(current), *(member.member_id for member in current.members)])
+            raise NotFound("is no party and no member", field="NAME", value=name, remedy=f"use one of {valid_names}")
     members = [item for item in current.members if item.member_id not in names and party_of(item) not in names]
-    gone = {governance_of(member) for member in current.members} - {governance_of(member) for member in members}
-    return DirectoryChanges(members=members, governance=[key for key in current.governance if key.key_id not in gone])
+    removed_key_ids = {governance_of(member) for member in current.members} - {
+        governance_of(member) for member in members
+    }
+    return DirectoryChanges(
+        members=members, governance=[key for key in current.governance if key.key_id not in removed_key_ids]
+    )
 
 
-def _weights(found: Mapping[str, Iterable[Member]]) -> dict[str, int]:
-    return {party: sum(member.weight for member in members) for party, members in found.items()}
+def _party_weights(by_party: Mapping[str, Iterable[Member]]) -> dict[str, int]:
+    return {party: sum(member.weight for member in members) for party, members in by_party.items()}

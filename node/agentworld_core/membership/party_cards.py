@@ -27,12 +27,12 @@ from agentworld_core.signing import Signer, key_id_of, verify_bytes
 
 CARD, INVITATION = "awcard1", "aw1"
 _DOMAIN = b"agentworld/v1/card\0"
-_CHECK_BYTES = 4
+_CHECKSUM_BYTES = 4
 # Limits on the search in a long text. A card has about 600 letters per validator.
 _MAX_WORDS, _MAX_PIECES, _MAX_LETTERS = 8, 4096, 128 * 1024
 # If fewer letters follow a prefix, we treat it as prose, as in "the word that starts with aw1 is below".
 _MIN_DAMAGED_LETTERS = 24
-_WRONG = (AgentWorldError, ValueError, TypeError, AttributeError)
+_PARSE_ERRORS = (AgentWorldError, ValueError, TypeError, AttributeError)
 """The exceptions that parsing a malformed card or invitation can raise."""
 
 
@@ -60,24 +60,28 @@ class Card:
 
     def text(self) -> str:
         """Encode the card as the token that a user sends to other parties."""
-        return _text(CARD, [*self._said(), [list(item) for item in self.signatures]])
+        return _encode_token(CARD, [*self._content(), [list(item) for item in self.signatures]])
 
     def check(self) -> None:
         """Raise InvalidField unless all validators belong to one party, and every listed key has signed the card."""
         owners = {(party_of(member), governance_of(member)) for member in self.members}
         if not self.members or not self.party or owners != {(self.party, key_id_of(self.governance.public_key))}:
             raise InvalidField("its validators are not those of one party")
-        proven = [key for key, signature in self.signatures if verify_bytes(key, signature, self._signed_bytes())]
+        verified_keys = [
+            key for key, signature in self.signatures if verify_bytes(key, signature, self._signed_bytes())
+        ]
         keys = [self.governance, *(key for member in self.members for key in member.keys)]
         identities = {member.peer_id for member in self.members}
-        if any(key.public_key not in proven for key in keys) or not identities <= set(map(peer_id_of, proven)):
+        if any(key.public_key not in verified_keys for key in keys) or not identities <= set(
+            map(peer_id_of, verified_keys)
+        ):
             raise InvalidField("a key that it names has not signed it")
 
-    def _said(self) -> list[Value]:
+    def _content(self) -> list[Value]:
         return [encode(self.governance), [encode(member) for member in self.members]]
 
     def _signed_bytes(self) -> bytes:
-        return _DOMAIN + encode_value(self._said())
+        return _DOMAIN + encode_value(self._content())
 
 
 def read_card(text: str, *, field: str) -> Card:
@@ -86,14 +90,14 @@ def read_card(text: str, *, field: str) -> Card:
     Raises InvalidField for ``field`` unless the text holds exactly one valid card.
     """
     try:
-        governance, members, signatures = _value(CARD, text)
+        governance, members, signatures = _decode_token(CARD, text)
         card = Card(
             decode(KeyEntry, governance),
             tuple(decode(Member, member) for member in members),
             tuple((key, signature) for key, signature in signatures),
         )
         card.check()
-    except _WRONG as error:
+    except _PARSE_ERRORS as error:
         remedy = "give exactly one complete card: the file that `agentworld card` writes, or status.card of the World"
         raise InvalidField(f"is no card: {error}", field=field, remedy=remedy) from error
     return card
@@ -112,7 +116,7 @@ class Invitation:
 
     def text(self) -> str:
         """Encode the invitation as the token that a user sends to other parties."""
-        return _text(INVITATION, [self.world_id, bytes.fromhex(self.genesis_hash), list(self.peers)])
+        return _encode_token(INVITATION, [self.world_id, bytes.fromhex(self.genesis_hash), list(self.peers)])
 
 
 def read_invitation(text: str, *, field: str) -> Invitation:
@@ -121,24 +125,26 @@ def read_invitation(text: str, *, field: str) -> Invitation:
     Raises InvalidField for ``field`` unless the text holds exactly one valid invitation.
     """
     try:
-        world_id, pinned, peers = _value(INVITATION, text)
+        world_id, genesis_hash, peers = _decode_token(INVITATION, text)
         if not isinstance(peers, list) or not all(re.fullmatch(ADDRESS_PATTERN, peer) for peer in peers):
             raise InvalidField("it has a wrong address")
         return Invitation(
-            world_id=check_id(world_id, field="world"), genesis_hash=check_hash(pinned.hex(), field="hash"), peers=peers
+            world_id=check_id(world_id, field="world"),
+            genesis_hash=check_hash(genesis_hash.hex(), field="hash"),
+            peers=peers,
         )
-    except _WRONG as error:
+    except _PARSE_ERRORS as error:
         remedy = "ask for all of the line that `agentworld invite` prints"
         raise InvalidField(f"is no invitation: {error}", field=field, remedy=remedy) from error
 
 
-def _text(prefix: str, value: Value) -> str:
+def _encode_token(prefix: str, value: Value) -> str:
     # Use base32, because chat programs and terminals give the - and _ of URL-safe base64 a special meaning.
     data = encode_value(value)
-    return prefix + base64.b32encode(data + digest(data)[:_CHECK_BYTES]).decode().rstrip("=").lower()
+    return prefix + base64.b32encode(data + digest(data)[:_CHECKSUM_BYTES]).decode().rstrip("=").lower()
 
 
-def _value(prefix: str, text: str) -> Any:
+def _decode_token(prefix: str, text: str) -> Any:
     """Find the token with this prefix in a text, such as a whole email, and return its decoded value.
 
     Raises InvalidField if there is none, if it is damaged, or if there are several different ones.
@@ -154,8 +160,8 @@ def _value(prefix: str, text: str) -> Any:
     for match in matches:
         first = bisect.bisect_right(piece_ends, match.end())
         lengths = [end - match.end() for end in piece_ends[first : first + _MAX_PIECES]]
-        if (found := _checked_word(match[1], lengths)) is not None:
-            words[found[0]] = found[1]
+        if (word_and_payload := _find_checksummed_word(match[1], lengths)) is not None:
+            words[word_and_payload[0]] = word_and_payload[1]
         elif lengths and lengths[0] >= _MIN_DAMAGED_LETTERS:
             damaged.append(match[1][: lengths[0]])
     if len(words) > 1:
@@ -166,7 +172,7 @@ def _value(prefix: str, text: str) -> Any:
     return decode_value(next(iter(words.values())))
 
 
-def _checked_word(letters: str, lengths: Iterable[int]) -> tuple[str, bytes] | None:
+def _find_checksummed_word(letters: str, lengths: Iterable[int]) -> tuple[str, bytes] | None:
     """Find the first of ``lengths`` at which the base32 ``letters`` end with a valid checksum.
 
     Returns the letters up to that length and their decoded payload, or None if no length fits.
@@ -176,7 +182,7 @@ def _checked_word(letters: str, lengths: Iterable[int]) -> tuple[str, bytes] | N
         if length > min(len(letters), _MAX_LETTERS):
             break
         data = decoded[: length * 5 // 8]
-        payload, checksum = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
-        if digest(payload)[:_CHECK_BYTES] == checksum:
+        payload, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
+        if digest(payload)[:_CHECKSUM_BYTES] == checksum:
             return letters[:length], payload
     return None

@@ -38,22 +38,22 @@ def check_revocation(
     if statement.world_id != directory.world_id:
         raise WrongWorld("is another world", field="world_id", value=statement.world_id)
     if revoked_key(statement) not in directory.revoked:
-        others = [key_id for key_id in revoked_key_ids if key_id != statement.key_id]
-        check_threshold(statement, directory, revoked_key_ids=others)
+        other_revoked_ids = [key_id for key_id in revoked_key_ids if key_id != statement.key_id]
+        check_threshold(statement, directory, revoked_key_ids=other_revoked_ids)
     if not forced:
         if len(revoked_key_ids) >= MAX_REVOKED:
-            says = f"is one more than the {MAX_REVOKED} revoked keys that a directory holds"
+            problem = f"is one more than the {MAX_REVOKED} revoked keys that a directory holds"
             remedy = "replace the key instead: then nothing trusts it either"
-            raise StateMismatch(says, field="key_id", value=statement.key_id, remedy=remedy)
+            raise StateMismatch(problem, field="key_id", value=statement.key_id, remedy=remedy)
         check_governance_remains(directory, statement.key_id, revoked_key_ids=revoked_key_ids)
 
 
 def check_governance_remains(directory: Directory, key_id: str, *, revoked_key_ids: Collection[str] = ()) -> None:
     """Raise StateMismatch if revoking ``key_id`` would leave fewer usable governance keys than the threshold."""
-    before = usable_governance(directory, revoked_key_ids)
-    if all(key.key_id != key_id for key in before):
+    usable = usable_governance(directory, revoked_key_ids)
+    if all(key.key_id != key_id for key in usable):
         return
-    remaining = len(before) - 1
+    remaining = len(usable) - 1
     if remaining < directory.governance_threshold:
         raise StateMismatch(
             f"would leave {remaining} usable governance keys of the {directory.governance_threshold} that must sign",

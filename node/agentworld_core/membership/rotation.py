@@ -27,7 +27,7 @@ CONFIRM_TIMEOUT_MS = 60_000
 """After this time, confirmation of a new key by a quorum of the validators is enough. Before it, all must confirm."""
 
 _MAY_NOT_LEAVE = "may not leave"
-_WAITS = {
+_WAIT_MESSAGES = {
     "NotAMember": "{names} is not a member",
     "DirectoryPending": "the list of members that trusts it is on its way",
     "AnotherChangePending": "another change of the members is on its way",
@@ -149,156 +149,158 @@ class Rotation:
         return [key.key_id for key, state in self.keys if state in (KeyState.RETIRED, KeyState.REVOKED)]
 
 
-def plan_rotation(given: RotationInputs) -> Rotation:
+def plan_rotation(inputs: RotationInputs) -> Rotation:
     """Plan the next step that rotates a MembershipKey toward its desired generation."""
-    return _RotationPlan(given).result()
+    return _RotationPlan(inputs).result()
 
 
 class _RotationPlan:
     """A single planning run. It tries the stages in order, and a stage returns None if it has nothing left to do."""
 
-    def __init__(self, given: RotationInputs):
-        self.given = given
-        self.by_generation = {item.generation: item for item in given.ring.generations}
-        self.revoked = {item.key_id for item in (*given.revoked, *given.current.revoked)}
+    def __init__(self, inputs: RotationInputs):
+        self.inputs = inputs
+        self.by_generation = {item.generation: item for item in inputs.ring.generations}
+        self.revoked = {item.key_id for item in (*inputs.revoked, *inputs.current.revoked)}
         self.target = self._target()
-        self.progress = _not_after(given.now_ms, given.ring.progress)
+        self.progress = _cap_times(inputs.now_ms, inputs.ring.progress)
 
     def result(self) -> Rotation:
-        step, ring = self._step(), self.given.ring
+        step, ring = self._step(), self.inputs.ring
         return Rotation(step, self.progress, tuple((item, self._state(item, ring.active)) for item in ring.generations))
 
     def _step(self) -> Step:
-        new = self.by_generation.get(self.target)
-        member_id = self.given.member_id
-        if member_id is not None and find_member(self.given.current, member_id) is None:
-            return self._before_joining(new)
-        if new is None:
+        new_key = self.by_generation.get(self.target)
+        member_id = self.inputs.member_id
+        if member_id is not None and find_member(self.inputs.current, member_id) is None:
+            return self._before_joining(new_key)
+        if new_key is None:
             return MakeKey(self.target)
-        trust = self._trust(new)
-        if trust is not None:
-            return trust
-        self._note_trusted(new)
-        if self.given.member_id is None:
-            return self._switch(new) or Done()
-        return self._confirm(new) or self._switch(new) or self._retire(new) or Done()
+        trust_step = self._trust(new_key)
+        if trust_step is not None:
+            return trust_step
+        self._record_trusted(new_key)
+        if self.inputs.member_id is None:
+            return self._switch(new_key) or Done()
+        return self._confirm(new_key) or self._switch(new_key) or self._retire(new_key) or Done()
 
     def _target(self) -> int:
         """Return the desired generation or, if that is unusable, the first later one that is usable."""
-        target = self.given.generation
-        while self._is_spent(target):
+        target = self.inputs.generation
+        while self._is_unusable(target):
             target += 1
         return target
 
-    def _is_spent(self, generation: int) -> bool:
+    def _is_unusable(self, generation: int) -> bool:
         """Return whether a generation is revoked, replaced or lost. Neither its key nor its number may be reused.
 
         A replaced generation can be requested if the control plane was restored to a state from before the replacement.
         """
-        key, member_id = self.by_generation.get(generation), self.given.member_id
+        key, member_id = self.by_generation.get(generation), self.inputs.member_id
         if key is not None and key.key_id in self.revoked:
             return True
-        member = None if member_id is None else find_member(self.given.current, member_id)
+        member = None if member_id is None else find_member(self.inputs.current, member_id)
         if member is None:
             return False
         if key is None:
-            return self.given.lost and any(item.generation == generation for item in member.keys)
-        progress = self.given.ring.progress
-        return key.key_id in (progress.trusted_key_id, progress.signing_key_id) and not _lists(member.keys, key.key_id)
+            return self.inputs.lost and any(item.generation == generation for item in member.keys)
+        progress = self.inputs.ring.progress
+        return key.key_id in (progress.trusted_key_id, progress.signing_key_id) and not _contains_key(
+            member.keys, key.key_id
+        )
 
-    def _before_joining(self, new: KeyEntry | None) -> Step:
+    def _before_joining(self, new_key: KeyEntry | None) -> Step:
         """Plan the step for a validator that is not a member yet.
 
         No directory lists its keys, so it can switch to the new key immediately, unless a pending directory already
         admits it with an unrevoked key.
         """
-        waits = Wait("NotAMember", (self.given.member_id or "",)) if self.given.votes else Done()
-        joins_with = self._keys_in(self.given.pending) if self.given.pending is not None else ()
-        if any(key.key_id not in self.revoked for key in joins_with):
-            return waits
-        if new is None:
+        idle_step = Wait("NotAMember", (self.inputs.member_id or "",)) if self.inputs.votes else Done()
+        joining_keys = self._keys_in(self.inputs.pending) if self.inputs.pending is not None else ()
+        if any(key.key_id not in self.revoked for key in joining_keys):
+            return idle_step
+        if new_key is None:
             return MakeKey(self.target)
-        return waits if self.given.ring.active_key_id == new.key_id else SwitchSigning(new.key_id)
+        return idle_step if self.inputs.ring.active_key_id == new_key.key_id else SwitchSigning(new_key.key_id)
 
-    def _trust(self, new: KeyEntry) -> Step | None:
+    def _trust(self, new_key: KeyEntry) -> Step | None:
         """Return the step that adds the new key to the directory, or None if the active directory lists it."""
-        if _lists(self._keys_in(self.given.current), new.key_id):
+        if _contains_key(self._keys_in(self.inputs.current), new_key.key_id):
             return None
-        if self.given.pending is not None:
-            ours = _lists(self._keys_in(self.given.pending), new.key_id)
-            return Wait("DirectoryPending" if ours else "AnotherChangePending")
-        reason = f"trust generation {new.generation}"
-        if self.given.member_id is None:
-            return self._publish([new], reason)
-        active = self.given.ring.active_key_id
-        kept = [key for key in self._own_keys() if key.key_id not in self.revoked]
+        if self.inputs.pending is not None:
+            is_pending = _contains_key(self._keys_in(self.inputs.pending), new_key.key_id)
+            return Wait("DirectoryPending" if is_pending else "AnotherChangePending")
+        reason = f"trust generation {new_key.generation}"
+        if self.inputs.member_id is None:
+            return self._publish([new_key], reason)
+        active = self.inputs.ring.active_key_id
+        unrevoked = [key for key in self._own_keys() if key.key_id not in self.revoked]
         # A member can have only MAX_MEMBER_KEYS keys. Drop the oldest before their overlap ends, but never the active
         # one.
-        idle = sorted((key for key in kept if key.key_id != active), key=lambda key: key.generation)
-        retired = idle[: max(0, len(kept) + 1 - MAX_MEMBER_KEYS)]
-        return self._publish([*(key for key in kept if key not in retired), new], reason)
+        inactive = sorted((key for key in unrevoked if key.key_id != active), key=lambda key: key.generation)
+        retired = inactive[: max(0, len(unrevoked) + 1 - MAX_MEMBER_KEYS)]
+        return self._publish([*(key for key in unrevoked if key not in retired), new_key], reason)
 
-    def _confirm(self, new: KeyEntry) -> Step | None:
+    def _confirm(self, new_key: KeyEntry) -> Step | None:
         """Return a wait until the validators have activated the directory with the new key, or None to proceed."""
         # Do not wait if signing has already switched, or if the old key is lost or revoked.
-        active = self.given.ring.active_key_id
-        if active in ("", new.key_id) or active in self.revoked:
+        active = self.inputs.ring.active_key_id
+        if active in ("", new_key.key_id) or active in self.revoked:
             return None
-        epoch = self.progress.trusted_epoch or self.given.current.epoch
-        current, reports = self.given.current, self.given.reports
+        epoch = self.progress.trusted_epoch or self.inputs.current.epoch
+        current, reports = self.inputs.current, self.inputs.reports
         confirmed = [name for name, report in reports.items() if report.epoch >= epoch]
         missing = [member for member in current.members if member.member_id not in confirmed]
         if not missing:
             return None
         deadline = (self.progress.trusted_since_ms or 0) + CONFIRM_TIMEOUT_MS
         weight = total_weight(current) - sum(member.weight for member in missing)
-        if self.given.now_ms >= deadline and weight >= quorum_weight(current):
+        if self.inputs.now_ms >= deadline and weight >= quorum_weight(current):
             return None
         names = tuple(sorted(member.member_id for member in missing))
-        return Wait("NodesToConfirm", names, until_ms=deadline if self.given.now_ms < deadline else None)
+        return Wait("NodesToConfirm", names, until_ms=deadline if self.inputs.now_ms < deadline else None)
 
-    def _switch(self, new: KeyEntry) -> Step | None:
+    def _switch(self, new_key: KeyEntry) -> Step | None:
         """Return the step that switches signing to the new key or waits for the node to do so, or None if done."""
-        if self.given.ring.active_key_id != new.key_id:
-            return SwitchSigning(new.key_id)
-        if self.progress.signing_key_id != new.key_id:
+        if self.inputs.ring.active_key_id != new_key.key_id:
+            return SwitchSigning(new_key.key_id)
+        if self.progress.signing_key_id != new_key.key_id:
             self.progress = dataclasses.replace(
-                self.progress, signing_key_id=new.key_id, signing_since_ms=self.given.now_ms
+                self.progress, signing_key_id=new_key.key_id, signing_since_ms=self.inputs.now_ms
             )
-        if self.given.member_id is None:
+        if self.inputs.member_id is None:
             return None
-        report = self.given.reports.get(self.given.member_id)
-        if (report is not None and report.active_key_id == new.key_id) or not self._leftovers(new):
+        report = self.inputs.reports.get(self.inputs.member_id)
+        if (report is not None and report.active_key_id == new_key.key_id) or not self._old_keys(new_key):
             return None
         # Keep the old key trusted until the node signs with the new one, however long the node is unreachable. Its
         # votes would otherwise become invalid. We do not wait if all old keys are revoked.
-        if all(key.key_id in self.revoked for key in self._leftovers(new)):
+        if all(key.key_id in self.revoked for key in self._old_keys(new_key)):
             return None
-        return Wait("SignerToSwitch", (self.given.member_id,))
+        return Wait("SignerToSwitch", (self.inputs.member_id,))
 
-    def _retire(self, new: KeyEntry) -> Step | None:
+    def _retire(self, new_key: KeyEntry) -> Step | None:
         """Return the step that waits for the overlap or drops the old keys, or None if none are left."""
-        leftovers = self._leftovers(new)
-        if not leftovers:
+        old_keys = self._old_keys(new_key)
+        if not old_keys:
             return None
         since = self.progress.signing_since_ms
-        until = (self.given.now_ms if since is None else since) + self.given.overlap_ms
-        urgent = any(key.key_id in self.revoked for key in leftovers)
-        if self.given.now_ms < until and not urgent:
+        until = (self.inputs.now_ms if since is None else since) + self.inputs.overlap_ms
+        urgent = any(key.key_id in self.revoked for key in old_keys)
+        if self.inputs.now_ms < until and not urgent:
             return Wait("Overlap", until_ms=until)
-        if self.given.pending is not None:
-            gone = not self._leftovers(new, self.given.pending)
-            return Wait("DirectoryPending" if gone else "AnotherChangePending")
-        expired = [key for key in leftovers if key.key_id in self.revoked or self.given.now_ms >= until]
-        kept = [key for key in self._own_keys() if not _lists(expired, key.key_id)]
-        return self._publish(kept, f"drop generations before {new.generation}")
+        if self.inputs.pending is not None:
+            is_pending = not self._old_keys(new_key, self.inputs.pending)
+            return Wait("DirectoryPending" if is_pending else "AnotherChangePending")
+        expired = [key for key in old_keys if key.key_id in self.revoked or self.inputs.now_ms >= until]
+        remaining = [key for key in self._own_keys() if not _contains_key(expired, key.key_id)]
+        return self._publish(remaining, f"drop generations before {new_key.generation}")
 
     # Helpers
 
     def _keys_in(self, directory: Directory) -> Sequence[KeyEntry]:
-        if self.given.member_id is None:
+        if self.inputs.member_id is None:
             return directory.governance
-        member = find_member(directory, self.given.member_id)
+        member = find_member(directory, self.inputs.member_id)
         return member.keys if member is not None else ()
 
     def _own_keys(self, directory: Directory | None = None) -> list[KeyEntry]:
@@ -306,49 +308,49 @@ class _RotationPlan:
 
         For a validator these are all keys of the member. For governance they are the governance keys in our ring.
         """
-        keys = self._keys_in(directory or self.given.current)
-        if self.given.member_id is not None:
+        keys = self._keys_in(directory or self.inputs.current)
+        if self.inputs.member_id is not None:
             return list(keys)
-        made = {item.key_id for item in self.given.ring.generations}
-        return [key for key in keys if key.key_id in made]
+        ring_key_ids = {item.key_id for item in self.inputs.ring.generations}
+        return [key for key in keys if key.key_id in ring_key_ids]
 
-    def _leftovers(self, new: KeyEntry, directory: Directory | None = None) -> list[KeyEntry]:
-        return [key for key in self._own_keys(directory) if key.key_id != new.key_id]
+    def _old_keys(self, new_key: KeyEntry, directory: Directory | None = None) -> list[KeyEntry]:
+        return [key for key in self._own_keys(directory) if key.key_id != new_key.key_id]
 
-    def _note_trusted(self, new: KeyEntry) -> None:
-        if self.progress.trusted_key_id != new.key_id:
+    def _record_trusted(self, new_key: KeyEntry) -> None:
+        if self.progress.trusted_key_id != new_key.key_id:
             self.progress = dataclasses.replace(
                 self.progress,
-                trusted_key_id=new.key_id,
-                trusted_epoch=self.given.current.epoch,
-                trusted_since_ms=self.given.now_ms,
+                trusted_key_id=new_key.key_id,
+                trusted_epoch=self.inputs.current.epoch,
+                trusted_since_ms=self.inputs.now_ms,
             )
 
     def _publish(self, own_keys: Sequence[KeyEntry], reason: str) -> DirectoryChanges:
         """Return the directory changes that set this MembershipKey's keys to ``own_keys`` and list all revocations."""
-        current = self.given.current
-        if self.given.member_id is not None:
-            members = with_keys(current, self.given.member_id, own_keys)
-            return DirectoryChanges(members=members, revoked=tuple(self.given.revoked), reason=reason)
+        current = self.inputs.current
+        if self.inputs.member_id is not None:
+            members = with_keys(current, self.inputs.member_id, own_keys)
+            return DirectoryChanges(members=members, revoked=tuple(self.inputs.revoked), reason=reason)
         ours = self._own_keys()
-        others = [key for key in current.governance if not _lists(ours, key.key_id)]
-        return DirectoryChanges(governance=(*others, *own_keys), revoked=tuple(self.given.revoked), reason=reason)
+        others = [key for key in current.governance if not _contains_key(ours, key.key_id)]
+        return DirectoryChanges(governance=(*others, *own_keys), revoked=tuple(self.inputs.revoked), reason=reason)
 
-    def _state(self, item: KeyEntry, active: KeyEntry | None) -> KeyState:
-        if item.key_id in self.revoked:
+    def _state(self, key: KeyEntry, active: KeyEntry | None) -> KeyState:
+        if key.key_id in self.revoked:
             return KeyState.REVOKED
-        trusted = _lists(self._keys_in(self.given.current), item.key_id)
-        newer = active is None or item.generation > active.generation
-        if not trusted and (self.given.votes or item != active):
+        trusted = _contains_key(self._keys_in(self.inputs.current), key.key_id)
+        newer = active is None or key.generation > active.generation
+        if not trusted and (self.inputs.votes or key != active):
             # The active key of a validator that has not joined yet is pending. A superseded key is retired.
-            waits = newer or (item == active and not self._own_keys())
-            return KeyState.PENDING if waits else KeyState.RETIRED
-        if item == active:
+            is_pending = newer or (key == active and not self._own_keys())
+            return KeyState.PENDING if is_pending else KeyState.RETIRED
+        if key == active:
             return KeyState.ACTIVE
         return KeyState.TRUSTED if newer else KeyState.RETIRING
 
 
-def _not_after(now_ms: int, progress: RotationProgress) -> RotationProgress:
+def _cap_times(now_ms: int, progress: RotationProgress) -> RotationProgress:
     """Return the progress with its times capped at ``now_ms``. They can lie in the future after a clock correction."""
     trusted, signing = progress.trusted_since_ms, progress.signing_since_ms
     return dataclasses.replace(
@@ -358,7 +360,7 @@ def _not_after(now_ms: int, progress: RotationProgress) -> RotationProgress:
     )
 
 
-def _lists(keys: Sequence[KeyEntry], key_id: str) -> bool:
+def _contains_key(keys: Sequence[KeyEntry], key_id: str) -> bool:
     return any(key.key_id == key_id for key in keys)
 
 
@@ -395,7 +397,7 @@ class Wait:
 
     def message(self, *, until: str) -> str:
         """Return a human-readable explanation of the wait. ``until`` is ``until_ms``, formatted by the caller."""
-        return _WAITS.get(self.reason, self.reason).format(names=", ".join(self.missing), until=until)
+        return _WAIT_MESSAGES.get(self.reason, self.reason).format(names=", ".join(self.missing), until=until)
 
 
 @dataclass(frozen=True)
@@ -424,6 +426,6 @@ class Done:
 Step = MakeKey | DirectoryChanges | SwitchSigning | Wait | RefusedChange | Done
 
 
-def is_at_rest(step: Step) -> bool:
+def is_idle(step: Step) -> bool:
     """Return whether a rotation is finished, or only waits for the overlap to end or for its validator to join."""
     return isinstance(step, Done) or (isinstance(step, Wait) and step.reason in ("Overlap", "NotAMember"))

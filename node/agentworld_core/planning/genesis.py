@@ -16,7 +16,7 @@ from agentworld_core.manifests.fields import InvalidManifest, read
 from agentworld_core.manifests.resources import World
 from agentworld_core.manifests.world_spec import ArtifactSpec, GenesisSpec, ModuleSpec
 from agentworld_core.membership.directory import check_shape, first_directory, is_shared
-from agentworld_core.membership.parties import check_shares, majority
+from agentworld_core.membership.parties import check_party_limits, majority
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import (
     GENESIS_LIMIT,
@@ -105,7 +105,7 @@ def shared_genesis(
         fault_model=world.spec.consensus.fault_model,
         issued_at_ms=created_at_ms,
     )
-    check_shares(directory)
+    check_party_limits(directory)
     check_shape(directory)
     genesis = Genesis(
         world_id=directory.world_id,
@@ -126,7 +126,7 @@ def check_founded_together(genesis: Genesis) -> None:
         says = "belongs to one home, whose keys can sign another history under the same genesis hash"
         remedy = "follow it with `agentworld observe`, or found a world together: `agentworld found`"
         raise InvalidField(says, field="world", value=genesis.world_id, remedy=remedy)
-    check_shares(genesis.directory)
+    check_party_limits(genesis.directory)
 
 
 def check_shared(genesis: Genesis, *, world_id: str, pinned: str) -> None:

@@ -29,11 +29,11 @@ from agentworld_core.membership.directory import (
 )
 from agentworld_core.membership.parties import (
     address_of,
-    check_shares,
+    check_party_limits,
     governance_keys,
-    labelled,
-    party_named,
     party_of,
+    party_of_id,
+    with_party_labels,
 )
 from agentworld_core.membership.revocation import check_governance_remains
 from agentworld_core.membership.rotation import (
@@ -155,14 +155,14 @@ def _as_party(
         return None, Wait("NotAdmitted", (party,))
     if isinstance(members, DirectoryChanges):
         try:
-            check_shares(build_next(current, members, now_ms=facts.now_ms))
+            check_party_limits(build_next(current, members, now_ms=facts.now_ms))
         except InvalidField as error:
             members = RefusedChange("OneParty", error.message, (party,), "may not have these validators")
     if rotation is not None and rotation.governance is not None:
         # The members of a party name its governance key.
         new = next(key.key_id for key in rotation.governance if key not in current.governance)
         renamed = [
-            labelled(item, governance=new, address=address_of(item)) if party_of(item) == party else item
+            with_party_labels(item, governance=new, address=address_of(item)) if party_of(item) == party else item
             for item in current.members
         ]
         rotation = dataclasses.replace(rotation, members=renamed)
@@ -186,7 +186,7 @@ def members_elsewhere(topology: Topology, first: Directory, current: Directory, 
     def is_own(member: Member) -> bool:
         if topology.party or party_of(member):
             return party_of(member) == topology.party
-        is_named = party_named(member.member_id) == topology.world.name or find_member(first, member.member_id)
+        is_named = party_of_id(member.member_id) == topology.world.name or find_member(first, member.member_id)
         return bool(is_named) or any(name in held for name in (member.peer_id, *(key.key_id for key in member.keys)))
 
     return [member.member_id for member in current.members if not is_own(member)]
@@ -250,7 +250,7 @@ def _members(facts: MembershipInputs, rotations: Mapping[str, Rotation]) -> Step
         signing = None if ring is None else ring.active or ring.newest
         if signing is not None and peer_id is not None:
             member = member_of(node, peer_id, known.keys if known else (signing,))
-            member = labelled(member, governance=governance, address=node.address) if governance else member
+            member = with_party_labels(member, governance=governance, address=node.address) if governance else member
             report = facts.reports.get(node.node_id)
             # A node joins with the key that it goes on signing with.
             ready = known is not None or not isinstance(rotations[node.key].step, MakeKey | SwitchSigning)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.world_spec import UpdateStrategySpec
 from agentworld_core.membership.directory import is_quorum
-from agentworld_core.membership.parties import parties, party_named
+from agentworld_core.membership.parties import members_by_party, party_of_id
 from agentworld_core.messages import Directory
 
 RESTARTED_AT = "agentworld.dev/restarted-at"
@@ -115,7 +115,7 @@ def wait_for_others(directory: Directory, member_id: str, *, present: Collection
 
     ``present`` are the members that can vote. One that cannot has nothing to lose.
     """
-    order, members = list(parties(directory)), [member.member_id for member in directory.members]
+    order, members = list(members_by_party(directory)), [member.member_id for member in directory.members]
     if not order or member_id not in present or member_id not in members:
         return None
     away = [name for name in members if name not in present]
@@ -123,10 +123,10 @@ def wait_for_others(directory: Directory, member_id: str, *, present: Collection
     if away and not is_quorum(directory, [name for name in present if name != member_id]):
         return RollStep(waits=f"the quorum needs {member_id} while others are away: {', '.join(away)}")
     round_ms = PARTY_TURN_MS * len(order)
-    since_ms = (now_ms - PARTY_TURN_MS * order.index(party_named(member_id))) % round_ms
+    since_ms = (now_ms - PARTY_TURN_MS * order.index(party_of_id(member_id))) % round_ms
     if since_ms < _TO_BEGIN_MS:
         return None
-    says = f"parties take turns, and that of {party_named(member_id)} comes every {round_ms // 60_000} minutes"
+    says = f"parties take turns, and that of {party_of_id(member_id)} comes every {round_ms // 60_000} minutes"
     return RollStep(waits=says, until_ms=now_ms - since_ms + round_ms)
 
 

@@ -19,7 +19,7 @@ from agentworld_core.manifests.member_specs import MembershipKeySpec, ValidatorS
 from agentworld_core.manifests.resources import MembershipKey, Metadata, Validator, World
 from agentworld_core.manifests.world_spec import FollowerSpec, WorldSpec
 from agentworld_core.membership.directory import quorum_of
-from agentworld_core.membership.parties import address_of, party_named, party_of
+from agentworld_core.membership.parties import address_of, party_of, party_of_id
 from agentworld_core.messages import MAX_MEMBERS, Directory, Parameters
 from agentworld_core.planning.node_config import ROLES, LeaseConfig, NodeConfig, NodeSettings, half_of
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
@@ -374,7 +374,7 @@ def _party_problems(world: World, nodes: list[NodePlan], keys: list[MembershipKe
     if world.spec.join is None:
         return
     for node in nodes:
-        if node.votes and party_named(node.node_id) != world.name:
+        if node.votes and party_of_id(node.node_id) != world.name:
             remedy = f"use {world.name}-NUMBER: a party runs its own validators alone"
             yield InvalidField("is no id of this party", field="spec.validatorId", value=node.node_id, remedy=remedy)
     names = governance_key_names(world)

@@ -9,7 +9,13 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.early_votes import EarlyVotes
 from agentworld_core.membership.directory import governance_of
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import address_of, address_scope_warnings, governance_keys, parties, risks
+from agentworld_core.membership.parties import (
+    address_of,
+    address_scope_warnings,
+    governance_keys,
+    members_by_party,
+    risk_warnings,
+)
 from agentworld_core.messages import Genesis
 from agentworld_core.terminal import printable
 from agentworld_node.cli.local_party import Party
@@ -24,7 +30,7 @@ def check_founder(party: Party, draft: Draft) -> bool:
     print a warning otherwise.
     """
     name, own_members = party.topology.party, party.card().members
-    listed = parties(cast("Genesis", draft.document).directory).get(name, ())
+    listed = members_by_party(cast("Genesis", draft.document).directory).get(name, ())
     # A founder that returns after a lost disk may have rotated its keys since the genesis. Its peer ID is the same.
     if draft.is_final and {member.peer_id for member in listed} & {member.peer_id for member in own_members}:
         return True
@@ -54,7 +60,7 @@ def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
     print_note(
         f"The genesis of {genesis.world_id} lists these parties; {directory.governance_threshold} of them govern it."
     )
-    for party, members in parties(directory).items():
+    for party, members in members_by_party(directory).items():
         addresses = ", ".join(address_of(member) or "no address" for member in members)
         details = f"weight {sum(member.weight for member in members)}, governance key {keys[party]}, {addresses}"
         if votes is not None:
@@ -69,7 +75,7 @@ def print_genesis(draft: Draft, votes: EarlyVotes | None = None) -> None:
         )
     for label, description in describe_genesis_content(genesis):
         print_note(printable(f"  {label}: {description}"))
-    for risk in (*risks(directory), *address_scope_warnings(directory)):
+    for risk in (*risk_warnings(directory), *address_scope_warnings(directory)):
         print_note(printable(f"warning: {risk}"))
 
 

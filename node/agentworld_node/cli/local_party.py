@@ -21,7 +21,7 @@ from agentworld_core.ids import check_id, id_like
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import GROUP
 from agentworld_core.membership.addresses import check_address
-from agentworld_core.membership.drafts import bare
+from agentworld_core.membership.drafts import strip_signatures
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared
@@ -131,7 +131,7 @@ def find_party_dir(*, new: bool, invited_to: str = "") -> Path:
         invited = [
             world_files
             for world_files, genesis in worlds
-            if genesis and invited_to in (genesis_hash(genesis), genesis_hash(bare(genesis)))
+            if genesis and invited_to in (genesis_hash(genesis), genesis_hash(strip_signatures(genesis)))
         ]
         candidates = invited[:1]
     if len(candidates) > 1:

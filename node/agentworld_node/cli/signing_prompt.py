@@ -19,7 +19,7 @@ from agentworld_core.ledger.fork_state import embedded_state
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import trusted_key_ids
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import address_scope_warnings, key_names, risks
+from agentworld_core.membership.parties import address_scope_warnings, key_names, risk_warnings
 from agentworld_core.messages import Directory, Genesis, Revocation, manifest_of, split_modules
 from agentworld_core.terminal import printable
 from agentworld_node.cli.app import FAILED
@@ -90,7 +90,7 @@ def confirm(draft: Draft, output: Output, own: Directory | None) -> None:
 
 def print_risks(directory: Directory) -> None:
     """Print the risks of running a world with this membership directory."""
-    for risk in (*risks(directory), *address_scope_warnings(directory)):
+    for risk in (*risk_warnings(directory), *address_scope_warnings(directory)):
         _print(f"warning: then {risk}")
 
 

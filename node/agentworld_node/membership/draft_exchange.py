@@ -16,7 +16,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.errors import AgentWorldError, InvalidField, StateMismatch, Unauthorized, WrongWorld
 from agentworld_core.ids import topic
 from agentworld_core.membership.directory import EARLY, EXPIRED, OUTDATED, check_proposal, is_expired, usable_governance
-from agentworld_core.membership.drafts import WAITS_MS, Draft
+from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft
 from agentworld_core.messages import Directory, Revocation, directory_or_revocation
 from agentworld_core.signing import unsigned, unsigned_id
 from agentworld_node.ledger.ledger import Ledger
@@ -127,7 +127,7 @@ class Board:
             if is_expired(document, now_ms):
                 ended = document.expires_at_ms
                 raise InvalidField("has expired", field="expires_at_ms", value=ended, remedy=remedy, reason=EXPIRED)
-        elif not -AHEAD_MS <= now_ms - document.revoked_at_ms < WAITS_MS:
+        elif not -AHEAD_MS <= now_ms - document.revoked_at_ms < DRAFT_LIFETIME_MS:
             says, reason = ("is 14 days ago", EXPIRED) if document.revoked_at_ms < now_ms else ("is yet to come", EARLY)
             raise StateMismatch(says, field="revoked_at_ms", value=document.revoked_at_ms, remedy=remedy, reason=reason)
 

@@ -25,7 +25,7 @@ from agentworld_core.manifests.delivery_spec import RevocationSpec
 from agentworld_core.membership.audit import COMPARISON
 from agentworld_core.membership.checkpoints import Checkpoints, RevocationCheckpoint, check_checkpoint
 from agentworld_core.membership.directory import find_member, is_shared, quorum_weight
-from agentworld_core.membership.parties import party_named
+from agentworld_core.membership.parties import party_of_id
 from agentworld_core.messages import Directory, Member, Revocation
 from agentworld_core.signing import sign
 from agentworld_node.config_files import SettingsFile
@@ -182,8 +182,8 @@ class RevocationComparer:
 
     def other_party(self, member_id: str) -> str:
         """Returns the party that runs a validator; empty for this node's own, and in a world that is not shared."""
-        party = party_named(member_id) if is_shared(self._latest()) else ""
-        return "" if party == party_named(self.keyring.node_id) else party
+        party = party_of_id(member_id) if is_shared(self._latest()) else ""
+        return "" if party == party_of_id(self.keyring.node_id) else party
 
     # 1. Before this node votes
 
@@ -298,7 +298,7 @@ class RevocationComparer:
                     )
                 known = MemberRevocations(node_id=name, state=state, since_ms=now)
             members.append(known)
-        self._checkpoints.newest.keep({member.member_id for member in self._latest().members})
+        self._checkpoints.newest.retain({member.member_id for member in self._latest().members})
         self.report = Reconciliation(
             compared_ms=now, next_ms=now + spec.reconcile_interval_ms, members=tuple(members), merged=merged
         )

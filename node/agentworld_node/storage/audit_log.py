@@ -128,7 +128,7 @@ class AuditLog:
         problem = ""
         for line in data.split(b"\n")[:-1]:
             try:
-                entry = self._chain.take(line)
+                entry = self._chain.verify_next(line)
             except AgentWorldError as error:
                 problem = str(error)
                 break

@@ -19,7 +19,7 @@ from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, HashMismatch, InvalidField, NotAvailable
 from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.drafts import Draft, bare, read_draft
+from agentworld_core.membership.drafts import Draft, read_draft, strip_signatures
 from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Blocks, Directory, Genesis, GetBlocks
 from agentworld_core.planning.genesis import check_founded_together
@@ -101,7 +101,9 @@ class Meeting:
                 except AgentWorldError:
                     continue  # another founder, which asks like this one
                 found = draft.document
-                if isinstance(found, Genesis) and invitation.genesis_hash in map(genesis_hash, (found, bare(found))):
+                if isinstance(found, Genesis) and invitation.genesis_hash in map(
+                    genesis_hash, (found, strip_signatures(found))
+                ):
                     check_founded_together(found)
                     return draft
                 wrong = draft

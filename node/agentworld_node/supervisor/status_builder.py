@@ -14,7 +14,7 @@ from agentworld_control.deadlines import check_deadlines
 from agentworld_control.health import evaluate_health, merge_findings
 from agentworld_core.consensus.status import CLOCKS_DIFFER, NO_QUORUM
 from agentworld_core.membership.parties import address_of, party_of
-from agentworld_core.membership.rotation import Done, Rotation, Wait, is_at_rest
+from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
 from agentworld_core.planning.topology import NodePlan
 from agentworld_node.supervisor.fleet import Fleet
 from agentworld_node.supervisor.processes import LOOPBACK
@@ -228,5 +228,5 @@ def _is_settled(seen: Pass, nodes: Sequence[NodeState], revocations: Sequence[Re
         return False
     if any(revocation.pending_nodes for revocation in revocations):
         return False
-    rested = all(is_at_rest(rotation.step) for rotation in plan.rotations.values())
+    rested = all(is_idle(rotation.step) for rotation in plan.rotations.values())
     return rested and all(node.phase in _AT_REST for node in nodes)

@@ -14,7 +14,7 @@ from agentworld_control.health_checks import STALLED_MS, describe_unknown_keys
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.manifests.statuses import MembershipKeyStatus
 from agentworld_core.membership.directory import DirectoryChanges
-from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_at_rest
+from agentworld_core.membership.rotation import Done, KeyState, MakeKey, Rotation, Step, SwitchSigning, Wait, is_idle
 from agentworld_core.planning.membership import keys_in_use, next_rotation_ms, node_of_key, wanted_generation
 from agentworld_operator.plan.facts import WORLD_WAITS, WorldFacts
 from agentworld_operator.plan.keys import StoredKey, StoredKeys
@@ -186,7 +186,7 @@ def _rotating_condition(
     step = rotation.step if rotation else Done()
     if blocked := _why_blocked(facts):
         reason, cause = blocked
-        if _is_rotation_requested(facts, key, held) or not is_at_rest(step):
+        if _is_rotation_requested(facts, key, held) or not is_idle(step):
             return true(kind, reason, f"the rotation waits: {cause}")
         if rotation is None and len(held.usable) > 1:
             # A rotation ends by destroying the old private key.

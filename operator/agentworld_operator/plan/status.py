@@ -17,7 +17,7 @@ from agentworld_core.consensus.equivocation import offender_of, phase_name
 from agentworld_core.consensus.recovery import VOTE_RECORD_LOST
 from agentworld_core.manifests.statuses import ValidatorStatus, WorldStatus
 from agentworld_core.membership.directory import directory_hash, quorum_of, quorum_weight
-from agentworld_core.membership.parties import parties
+from agentworld_core.membership.parties import members_by_party
 from agentworld_core.messages import Equivocation
 from agentworld_core.planning.topology import NodePlan
 from agentworld_core.signing import unsigned_id
@@ -224,7 +224,7 @@ def _party_rows(facts: WorldFacts, before: Sequence[Mapping[str, Any]]) -> Seque
             "present": sum(member.weight for member in members if member.member_id in facts.present),
             "height": max(heights.get(member.member_id, 0) for member in members),
         }
-        for name, members in sorted(parties(directory).items())
+        for name, members in sorted(members_by_party(directory).items())
     ]
 
 

@@ -12,7 +12,7 @@ from agentworld_core.dataclass import dataclass
 from agentworld_core.manifests.fields import set_fields
 from agentworld_core.manifests.resources import MembershipKey
 from agentworld_core.membership.directory import find_member
-from agentworld_core.membership.parties import party_named
+from agentworld_core.membership.parties import party_of_id
 from agentworld_core.planning.membership import FORCE_REMOVE
 from agentworld_core.planning.node_config import PEERS_FILE, SETTINGS_FILE
 from agentworld_core.planning.topology import NodePlan, Topology, peers_elsewhere
@@ -176,7 +176,7 @@ def _peers_of_other_parties(topology: Topology, nodes: NodeObservation, before: 
         return []
     rows = peers_elsewhere(topology, directory or nodes.genesis.directory)
     with contextlib.suppress(ValueError, TypeError, AttributeError):  # a list that was damaged is made again
-        known = [row for row in json.loads(before) if party_named(row.get("node_id", "")) not in ("", topology.party)]
+        known = [row for row in json.loads(before) if party_of_id(row.get("node_id", "")) not in ("", topology.party)]
         if known and directory is None:
             return [*known, *(row for row in rows if not row["peer_id"])]
     return rows

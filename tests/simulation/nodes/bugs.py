@@ -21,7 +21,7 @@ from agentworld_core.ledger import block as core_block
 from agentworld_core.ledger.chain import ScheduledDirectory
 from agentworld_core.membership.cosigning import Cosigner
 from agentworld_core.membership.directory import directory_hash
-from agentworld_core.membership.parties import seats
+from agentworld_core.membership.parties import voting_config
 from agentworld_core.messages import ActionEnvelope, BlockBundle, Directory, Equivocation, Receipt, Revocation, Vote
 from agentworld_core.ordering.lease import Writer, WriterTransfer
 from agentworld_core.ordering.mempool import PendingAction
@@ -344,7 +344,9 @@ def co_sign_anything(patch: pytest.MonkeyPatch) -> None:
 
 
 def co_sign_any_keys(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Cosigner, "_changes_only", lambda self, _party, proposed: seats(proposed) == seats(self.current))
+    patch.setattr(
+        Cosigner, "_changes_only", lambda self, _party, proposed: voting_config(proposed) == voting_config(self.current)
+    )
 
 
 def hear_no_drafts(patch: pytest.MonkeyPatch) -> None:

@@ -31,8 +31,8 @@ from agentworld_core.membership.directory import (
     trusted_key_ids,
     with_keys,
 )
-from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft
-from agentworld_core.membership.parties import parties, party_of, seats, without
+from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft, read_draft
+from agentworld_core.membership.parties import members_by_party, party_of, removal_changes, voting_config
 from agentworld_core.messages import Directory, Revocation, Revocations
 from agentworld_core.planning.genesis import shared_genesis
 from agentworld_core.planning.topology import NodePlan
@@ -202,7 +202,7 @@ class Party(Store):
     def undone(self, directory: Directory, revoked: Collection[str]) -> list[str]:
         """Returns the keys that are not yet what the manifests ask for, in a directory and at the nodes."""
         listed = {member.member_id: [key.key_id for key in member.keys] for member in directory.members}
-        governance = [governance_of(member) for member in parties(directory)[self.name]][:1]
+        governance = [governance_of(member) for member in members_by_party(directory)[self.name]][:1]
         return [
             key
             for key, spec in self.wanted.items()
@@ -248,7 +248,7 @@ class Parties:
     def _edit(self, home: Party, key: str) -> None:
         """Has a party rotate one of its keys, or revoke one that it has or had."""
         spec, key_id = home.wanted[key], self.rng.choice(home.ring(key).generations).key_id
-        if key not in home.validators and home.name not in parties(self.latest):
+        if key not in home.validators and home.name not in members_by_party(self.latest):
             return  # it would have to send a new card
         # Of a key that no epoch has had, nobody knows whose it is; and for a party that has left, nobody asks again.
         is_for_people = key_id not in home.seen.history.owners or home.name == self._leaving
@@ -269,17 +269,17 @@ class Parties:
             return DirectoryChanges(members=members, governance=governance, reason="admit")
 
         def remove(current: Directory) -> DirectoryChanges:
-            return dataclasses.replace(without(current, [leaving]), reason="remove")
+            return dataclasses.replace(removal_changes(current, [leaving]), reason="remove")
 
         for self._step, change, absent in (("admit", admit, card.party), ("remove", remove, leaving)):
             await asyncio.sleep(self.rng.uniform(0, 8))
-            before = seats(self.latest)
+            before = voting_config(self.latest)
             people = [home for home in self.homes if home.name != absent]
             first, *others = self.rng.sample(people, self.latest.governance_threshold)
             await self._prepare(first, change)
             for home in others:
                 self._sign(home, await _until(lambda home=home: self._waiting(home, self._step)))
-            await _until(lambda before=before: seats(self.latest) != before)
+            await _until(lambda before=before: voting_config(self.latest) != before)
             self.world.reach(f"parties {self._step} one")
         self._step = ""
 
@@ -288,7 +288,7 @@ class Parties:
         home, other = self.rng.sample(self.homes[:-1], 2)
         key = key_entry(signer(f"{home.name} alone").public_key, 9)
         for change in (
-            lambda current: without(current, {other.name} & parties(current).keys()),
+            lambda current: removal_changes(current, {other.name} & members_by_party(current).keys()),
             lambda current: DirectoryChanges(members=with_keys(current, other.validators[0], [key])),
         ):
             await asyncio.sleep(self.rng.uniform(0, 6))
@@ -297,10 +297,10 @@ class Parties:
                 await home.client(home.validators[0]).offer_draft(draft.document)
 
     async def _prepare(self, home: Party, change: Callable[[Directory], DirectoryChanges]) -> Draft:
-        await _until(lambda: home.seen.in_force and seats(home.seen.in_force) == seats(self.latest))
+        await _until(lambda: home.seen.in_force and voting_config(home.seen.in_force) == voting_config(self.latest))
         current, now_ms = home.seen.in_force, unix_ms()
         proposed = next_directory(current, change(current), now_ms=now_ms)
-        proposed = dataclasses.replace(proposed, expires_at_ms=now_ms + WAITS_MS)
+        proposed = dataclasses.replace(proposed, expires_at_ms=now_ms + DRAFT_LIFETIME_MS)
         return self._sign(home, Draft(document=proposed, current=current))
 
     def _waiting(self, home: Party, reason: str) -> Draft | None:
@@ -323,13 +323,13 @@ class Parties:
         before, self.latest = self.latest, directory
         self.world.note("parties", "epoch", f"{directory.epoch}: {directory.reason}")
         names = frozenset(member.member_id for member in directory.members)
-        if seats(directory) != seats(before) and len(self._agreed[names]) < before.governance_threshold:
+        if voting_config(directory) != voting_config(before) and len(self._agreed[names]) < before.governance_threshold:
             self.world.fail("PEOPLE", f"the members are {sorted(names)}, as {sorted(self._agreed[names])} alone wanted")
         made = {home.name: home.key_ids() for home in self.homes}
         for member in directory.members:
             if not {governance_of(member), *(key.key_id for key in member.keys)} <= made[party_of(member)]:
                 self.world.fail("SEAT", f"epoch {directory.epoch} has a key for {member.member_id} from another home")
-        if seats(directory) == seats(before) and trusted_key_ids(directory) != trusted_key_ids(before):
+        if voting_config(directory) == voting_config(before) and trusted_key_ids(directory) != trusted_key_ids(before):
             self.world.reach("parties co-sign a rotation")
 
     async def settle(self) -> None:
@@ -353,7 +353,7 @@ class Parties:
                 task.result()
         nodes = [machine.node for machine in self.world.machines.values() if machine.node is not None]
         self.revoked = self.revoked.union(*(node.ledger.revocations.key_ids for node in nodes))
-        members = [home for home in self.homes if home.name in parties(self.latest)]
+        members = [home for home in self.homes if home.name in members_by_party(self.latest)]
         waiting = [f"{home.name} has an epoch on its way" for home in members if home.seen.pending is not None]
         waiting += ["revocations are not listed"] * (len(self.revoked) > len(self.latest.revoked))
         keys = [key for home in members for key in home.undone(self.latest, self.revoked)]

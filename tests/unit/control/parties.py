@@ -12,8 +12,8 @@ from agentworld_control.party import build_card
 from agentworld_control.signature_collector import governance_signers
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
-from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft
-from agentworld_core.membership.parties import majority, without
+from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft, read_draft
+from agentworld_core.membership.parties import majority, removal_changes
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Directory, Revocation
 from agentworld_core.planning.genesis import shared_genesis
@@ -159,7 +159,7 @@ class Shared:
 
     def draft(self, changes: DirectoryChanges) -> Draft:
         proposed = next_directory(self.chain.current, changes, now_ms=self.now_ms)
-        proposed = dataclasses.replace(proposed, expires_at_ms=self.now_ms + WAITS_MS)
+        proposed = dataclasses.replace(proposed, expires_at_ms=self.now_ms + DRAFT_LIFETIME_MS)
         return Draft(document=proposed, current=self.chain.current)
 
     def admitting(self, card: Card) -> Draft:
@@ -168,5 +168,5 @@ class Shared:
         return self.draft(DirectoryChanges(members=members, governance=keys, governance_threshold=majority(len(keys))))
 
     def removing(self, name: str) -> Draft:
-        changes = without(self.chain.current, [name])
+        changes = removal_changes(self.chain.current, [name])
         return self.draft(dataclasses.replace(changes, governance_threshold=majority(len(changes.governance))))

@@ -20,8 +20,8 @@ from agentworld_control.party import build_invitation
 from agentworld_core.errors import HashMismatch, InvalidField, TimedOut, WrongWorld
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, find_member, key_entry, next_directory, with_keys
-from agentworld_core.membership.drafts import WAITS_MS
-from agentworld_core.membership.parties import address_of, governance_keys, labelled, without
+from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS
+from agentworld_core.membership.parties import address_of, governance_keys, removal_changes, with_party_labels
 from agentworld_core.membership.party_cards import CARD, INVITATION
 from agentworld_core.messages import Member, Revocation
 from agentworld_core.planning.genesis import check_shared, shared_genesis
@@ -267,7 +267,9 @@ def hostile(world: Shared) -> dict[str, Any]:
 
     changes = {
         "another's key": DirectoryChanges(members=with_keys(current, "bo-0", [new])),
-        "another's address": DirectoryChanges(members=[ada, labelled(bo, governance=theirs, address="a:1"), *rest]),
+        "another's address": DirectoryChanges(
+            members=[ada, with_party_labels(bo, governance=theirs, address="a:1"), *rest]
+        ),
         "more weight": DirectoryChanges(members=[dataclasses.replace(ada, weight=2), bo, *rest]),
         "the threshold": DirectoryChanges(governance_threshold=2),
         "the fault model": DirectoryChanges(fault_model="Crash"),
@@ -419,8 +421,8 @@ async def test_who_is_to_leave_cannot_void_that_by_a_rotation_that_lacks_its_own
     await world.rounds(2)
     # Three homes sign her rotation as her own business, and she hands it in without her old key.
     new, current = signer("eve's next"), world.chain.current
-    members = [*current.members[:4], labelled(current.members[4], governance=new.key_id, address="")]
-    keys = [*without(current, ["eve"]).governance, key_entry(new.public_key, 2)]
+    members = [*current.members[:4], with_party_labels(current.members[4], governance=new.key_id, address="")]
+    keys = [*removal_changes(current, ["eve"]).governance, key_entry(new.public_key, 2)]
     rotation = world.draft(DirectoryChanges(members=members, governance=keys)).document
     for one in (new, *(world[name].signer for name in FOUR[1:])):
         rotation = add_signature(rotation, one)
@@ -445,7 +447,7 @@ async def test_an_old_signature_does_not_admit_a_party_again(world: Shared) -> N
 
 
 def replacing(world: Shared, card: Any, *also: str) -> Any:
-    rest = without(world.chain.current, [card.party, *also])
+    rest = removal_changes(world.chain.current, [card.party, *also])
     members, keys = [*rest.members, *card.members], [*rest.governance, card.governance]
     return world.draft(DirectoryChanges(members=members, governance=keys))
 
@@ -501,7 +503,7 @@ async def test_a_document_that_too_few_sign_expires(world: Shared) -> None:
     world["ada"].sign(world.removing("di"))
     await world.rounds()
     assert all(len(home.waiting()) == 1 for home in world.homes.values())
-    world.now_ms += WAITS_MS
+    world.now_ms += DRAFT_LIFETIME_MS
     await world.rounds(2)
     assert not any(home.waiting() for home in world.homes.values())
 

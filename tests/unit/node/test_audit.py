@@ -29,7 +29,7 @@ async def said(world: MemoryWorld, name: str, kind: str) -> list[dict[str, Any]]
         entries, last = await client.audit(limit=256)
     chain = AuditChain(genesis_hash(world.material.genesis))
     for entry in entries:
-        chain.take(to_line(entry))
+        chain.verify_next(to_line(entry))
     assert (chain.sequence, {entry["node_id"] for entry in entries}) == (last, {name})
     return [entry for entry in entries if entry["kind"] == kind]
 

@@ -13,7 +13,7 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_core.membership.directory import DirectoryChanges, is_quorum, key_entry, next_directory
 from agentworld_core.membership.drafts import Draft, read_draft
-from agentworld_core.membership.parties import labelled
+from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.membership.party_cards import Card, read_card
 from agentworld_core.messages import Directory, Genesis, Member, Revocation
 from agentworld_core.planning.genesis import shared_genesis
@@ -33,7 +33,7 @@ def card(party: str) -> Card:
     key, identity = (Ed25519Signer(bytes([governance.seed[0] + more]) * 32) for more in (10, 20))
     keys, peer_id = (key_entry(key.public_key, 1),), peer_id_of(identity.public_key)
     member = Member(member_id=f"{party}-0", peer_id=peer_id, keys=keys, weight=1, roles=("validator", "storage"))
-    member = labelled(member, governance=governance.key_id, address=f"{party}.example:4100")
+    member = with_party_labels(member, governance=governance.key_id, address=f"{party}.example:4100")
     return Card(key_entry(governance.public_key, 1), (member,)).signed([governance, key, identity])
 
 

@@ -11,7 +11,7 @@ import pytest
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, find_member
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import address_of, labelled, without
+from agentworld_core.membership.parties import address_of, removal_changes, with_party_labels
 from agentworld_core.planning.rollout import PARTY_TURN_MS
 from agentworld_core.signing import Ed25519Signer
 from agentworld_operator.plan.files import read_genesis
@@ -225,7 +225,7 @@ async def test_nodes_reach_the_others_and_have_no_rights_that_they_do_not_need()
 async def test_another_partys_new_address_is_signed_and_followed_without_a_restart() -> None:
     harness = await founder()
     members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
-    moved = labelled(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
+    moved = with_party_labels(members[0], governance=GOVERNANCE["ada"].key_id, address="moved.example:4400")
     harness.nodes.propose(DirectoryChanges(members=[moved, *members[1:]]), "ada", "bob")
     assert await needs_reconcile(harness.context, harness.outcome, blocks=False)
     await harness.settle()
@@ -250,7 +250,7 @@ async def test_a_party_rotates_its_key_once_other_homes_have_signed() -> None:
 
 async def test_a_change_of_members_waits_for_a_person_who_is_told_the_command() -> None:
     harness = await founder()
-    harness.nodes.propose(without(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
+    harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
     await harness.settle()
     ((name, draft),) = waiting(harness).items()
     assert f"kubectl agentworld sign aurora -n default --document {name}" in said(harness, "Progressing")

@@ -108,7 +108,7 @@ async def verify(
     if file is not None:
         for line in read_file(file, field="FILE").splitlines():
             with _as_verification_failure(chain):
-                hashes.append(chain.take(line)["hash"])
+                hashes.append(chain.verify_next(line)["hash"])
     else:
         async with GatewayClient(gateway) as client:
             chain = AuditChain(genesis_hash or hash_of(await client.genesis()))
@@ -132,7 +132,7 @@ async def _fetch_entries(client: GatewayClient, chain: AuditChain, *, after: int
     while page := (await client.audit(after, limit=PAGE_SIZE))[0]:
         for item in page:
             with _as_verification_failure(chain):
-                entry = chain.take(to_line(item))
+                entry = chain.verify_next(to_line(item))
             yield entry
         after = chain.sequence
 

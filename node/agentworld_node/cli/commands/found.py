@@ -16,7 +16,7 @@ from agentworld_core.errors import InvalidField, TooLarge
 from agentworld_core.ids import check_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.manifests.resources import World
-from agentworld_core.membership.drafts import Draft, bare, read_draft, same_document
+from agentworld_core.membership.drafts import Draft, read_draft, same_document, strip_signatures
 from agentworld_core.membership.parties import address_of
 from agentworld_core.membership.party_cards import Card
 from agentworld_core.messages import Genesis
@@ -80,7 +80,7 @@ def found(
             )
         genesis = cast("Genesis", draft.document)
         check_founder(party, draft)
-        invitation = build_invitation(genesis.directory, genesis_hash(bare(genesis)))
+        invitation = build_invitation(genesis.directory, genesis_hash(strip_signatures(genesis)))
         print_note(f"\nSend this to the others:\n\n  agentworld join {invitation.text()}\n")
 
         async def collect() -> Genesis:

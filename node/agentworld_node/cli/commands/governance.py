@@ -23,8 +23,14 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.ids import check_key_id
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, check_proposal, is_shared, key_entry, next_directory
-from agentworld_core.membership.drafts import WAITS_MS, Draft, read_draft, same_document
-from agentworld_core.membership.parties import check_shares, key_names, majority, parties, without
+from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS, Draft, read_draft, same_document
+from agentworld_core.membership.parties import (
+    check_party_limits,
+    key_names,
+    majority,
+    members_by_party,
+    removal_changes,
+)
 from agentworld_core.messages import Directory, Genesis, Revocation
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.cli.app import FAILED, Answer, command, command_group
@@ -119,11 +125,11 @@ async def admit(
         raise InvalidField(
             "belongs to one home, and admits no party", field="world", value=latest.world_id, remedy=remedy
         )
-    if (new_card.party in parties(latest)) != replace:
+    if (new_card.party in members_by_party(latest)) != replace:
         message = "is no party yet" if replace else "is a party already"
         remedy = "leave --replace out" if replace else "ask for a card with another name; for new keys give --replace"
         raise InvalidField(message, field="CARD", value=new_card.party, remedy=remedy)
-    remaining = without(latest, [new_card.party] if replace else [])
+    remaining = removal_changes(latest, [new_card.party] if replace else [])
     changes = DirectoryChanges(
         members=[*(remaining.members or ()), *new_card.members],
         governance=[*(remaining.governance or ()), new_card.governance],
@@ -145,7 +151,7 @@ async def remove(
     To remove a validator that your own manifests define, edit the manifests instead.
     """
     latest = await latest_directory(gateway)
-    changes = dataclasses.replace(without(latest, name), reason=f"remove {', '.join(name)}"[:256])
+    changes = dataclasses.replace(removal_changes(latest, name), reason=f"remove {', '.join(name)}"[:256])
     return _prepare_directory(latest, _with_threshold(latest, changes, threshold), out)
 
 
@@ -165,8 +171,8 @@ def _prepare_directory(latest: Directory, changes: DirectoryChanges, out: Path |
     """Build and validate the next membership directory, and write it to a file to be signed."""
     proposed = next_directory(latest, changes, now_ms=unix_ms())
     if is_shared(latest):
-        proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + WAITS_MS)
-        check_shares(proposed)
+        proposed = dataclasses.replace(proposed, expires_at_ms=proposed.issued_at_ms + DRAFT_LIFETIME_MS)
+        check_party_limits(proposed)
     check_proposal(latest, proposed)
     return write_prepared_draft(
         Draft(document=proposed, current=latest, names=key_names(proposed) | key_names(latest)), out

@@ -14,7 +14,7 @@ from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.early_votes import EarlyVotes
 from agentworld_core.ledger.genesis import genesis_hash
-from agentworld_core.membership.drafts import bare
+from agentworld_core.membership.drafts import strip_signatures
 from agentworld_core.membership.party_cards import Invitation, read_invitation
 from agentworld_core.messages import Genesis
 from agentworld_core.planning.genesis import check_shared
@@ -104,7 +104,7 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
         raise InvalidField(
             "has no genesis to replace", field=str(world_files.folder), remedy="leave --replace-genesis out"
         )
-    if invitation.genesis_hash == genesis_hash(bare(old)):
+    if invitation.genesis_hash == genesis_hash(strip_signatures(old)):
         remedy = "ask a party that has the agreed genesis for the output of `agentworld invite`"
         raise InvalidField("is that of the founding, which fits every copy", field="INVITATION", remedy=remedy)
 
@@ -116,7 +116,7 @@ def _replace_genesis(party: Party, invitation: Invitation) -> None:
     lock.acquire()
     try:
         new = old if invitation.genesis_hash == genesis_hash(old) else asyncio.run(fetch())
-        if bare(new) != bare(old):
+        if strip_signatures(new) != strip_signatures(old):
             remedy = "to join it as a new party, leave --replace-genesis out and choose another name with --as"
             raise InvalidField("is for another world, not for a copy of this one", field="INVITATION", remedy=remedy)
         if new != old:

@@ -37,7 +37,7 @@ def fitting(lines: list[bytes], genesis: str = "") -> int:
     chain = AuditChain(genesis)
     for number, line in enumerate(lines):
         try:
-            chain.take(line)
+            chain.verify_next(line)
         except AgentWorldError:
             return number
     return len(lines)

@@ -18,7 +18,7 @@ from typer.testing import CliRunner
 from agentworld_client.util.clock import lease_time
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.drafts import read_draft
-from agentworld_core.membership.parties import without
+from agentworld_core.membership.parties import removal_changes
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_node.cli import kubectl_commands, operator_liveness
 from agentworld_node.cli.app import FAILED, NO_ANSWER
@@ -316,7 +316,7 @@ def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
 async def test_a_party_signs_by_the_command_in_its_condition(cluster: Cluster, tmp_path: Path) -> None:
     harness = await parties.founder()
     assert "nothing waits" in sign(cluster, harness, tmp_path).output
-    harness.nodes.propose(without(harness.nodes.chain[-1], ["eve"]), "ada")
+    harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada")
     await harness.settle()
     words = harness.message("World", "aurora", "Progressing").partition("Next: kubectl agentworld sign ")[2].split()
     assert f"name {words[-1]}" in sign(cluster, harness, tmp_path, "--document", "other.cbor").output

@@ -17,7 +17,7 @@ from agentworld_core.ledger.early_votes import EarlyVotes, verify_early_votes
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, next_directory
 from agentworld_core.membership.drafts import Draft
-from agentworld_core.membership.parties import without
+from agentworld_core.membership.parties import removal_changes
 from agentworld_core.membership.party_cards import Invitation
 from agentworld_core.messages import Directory, Revocation
 from agentworld_node.cli.app import app
@@ -104,7 +104,7 @@ def test_a_genesis_shows_which_listed_parties_have_signed(founders: Founders) ->
 
 def test_missing_signatures_of_a_replacement_leave_out_the_lost_key(founders: Founders, tmp_path: Path) -> None:
     card = Party(tmp_path / "new", SharedChain(), party("bo")).card()
-    rest = without(first_epoch(founders), ["bo"])
+    rest = removal_changes(first_epoch(founders), ["bo"])
     changes = DirectoryChanges(members=[*rest.members, *card.members], governance=[*rest.governance, card.governance])
     draft = change(founders, changes)
     assert draft.missing() == "ada, cy and di must sign; bo signs by joining"

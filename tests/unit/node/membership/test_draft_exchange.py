@@ -21,7 +21,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.ids import topic
 from agentworld_core.membership import drafts
 from agentworld_core.membership.directory import DirectoryChanges, key_entry, next_directory, revoked_key
-from agentworld_core.membership.drafts import WAITS_MS
+from agentworld_core.membership.drafts import DRAFT_LIFETIME_MS
 from agentworld_core.messages import Directory, KeySignature, Revocation, RevokedKey
 from agentworld_core.signing import add_signature, unsigned_id
 from agentworld_node.api.requests import errors_as_json
@@ -88,8 +88,8 @@ async def test_what_cannot_come_to_count_is_refused(it: Rig, board: Board) -> No
         ("expired", directory("ann", expires_at_ms=2001)),
         ("invalid_field", directory("ann", activation_delay=0)),
         ("wrong_world", revocation("ann", world_id="another")),
-        ("expired", revocation("ann", age_ms=WAITS_MS)),
-        ("early", revocation("ann", age_ms=-WAITS_MS)),
+        ("expired", revocation("ann", age_ms=DRAFT_LIFETIME_MS)),
+        ("early", revocation("ann", age_ms=-DRAFT_LIFETIME_MS)),
     ]
     for reason, document in refused:
         with pytest.raises(AgentWorldError) as caught:

@@ -29,7 +29,7 @@ def opened(folder: Path, files: FileSystem | CrashDisk = LOCAL_FILES) -> AuditLo
 def entries(log: AuditLog, after: int = 0) -> list[dict[str, Any]]:
     """All entries behind a sequence number, which must form a chain."""
     chain = AuditChain(GENESIS)
-    return [chain.take(line) for line in log.lines(after, 10**6)]
+    return [chain.verify_next(line) for line in log.lines(after, 10**6)]
 
 
 def fill(log: AuditLog, numbers: range, outcome: str = APPLIED) -> None:

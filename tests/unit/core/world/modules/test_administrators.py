@@ -10,7 +10,7 @@ from agentworld_core.ledger.chain import governance_of
 from agentworld_core.ledger.fork_state import export_fork_state
 from agentworld_core.ledger.genesis import inherited_state
 from agentworld_core.ledger.solo import solo_genesis
-from agentworld_core.membership.parties import labelled
+from agentworld_core.membership.parties import with_party_labels
 from agentworld_core.messages import Genesis
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules import governance
@@ -106,7 +106,7 @@ def shared_directory(genesis: Genesis) -> Genesis:
     """The genesis with the labels of a party on its one member."""
     directory = genesis.directory
     member = dataclasses.replace(directory.members[0], member_id="ada-0")
-    members = (labelled(member, governance=directory.governance[0].key_id, address=""),)
+    members = (with_party_labels(member, governance=directory.governance[0].key_id, address=""),)
     return dataclasses.replace(genesis, directory=dataclasses.replace(directory, members=members))
 
 

@@ -19,7 +19,7 @@ from agentworld_core.codec import encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership import party_cards
-from agentworld_core.membership.drafts import Draft, bare, read_draft
+from agentworld_core.membership.drafts import Draft, read_draft, strip_signatures
 from agentworld_core.membership.party_cards import Invitation, read_card, read_invitation
 from agentworld_node.cli.app import FAILED, NO_ANSWER, app
 from agentworld_node.cli.card_files import load_card
@@ -158,9 +158,9 @@ VALUES = st.recursive(
 def test_whatever_a_text_holds_it_is_refused_in_words(value: Any) -> None:
     assert encode_value(value)
     with pytest.raises(InvalidField):
-        read_card(party_cards._text(party_cards.CARD, value), field="CARD")
+        read_card(party_cards._encode_token(party_cards.CARD, value), field="CARD")
     with pytest.raises(InvalidField):
-        read_invitation(party_cards._text(party_cards.INVITATION, [value, value, [value]]), field="INVITATION")
+        read_invitation(party_cards._encode_token(party_cards.INVITATION, [value, value, [value]]), field="INVITATION")
 
 
 def test_parties_that_are_all_elsewhere_get_a_genesis_to_sign(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -197,7 +197,7 @@ def test_who_joins_again_is_sent_to_her_party_and_gets_no_second_one(
     shared = Shared(tmp_path / "home" / "agentworld", ("ada", "bo"))
     shutil.rmtree(shared["bo"].home.folder)
     shared["ada"].home.save_manifests([party("ada")])
-    for pinned in (shared.pinned, genesis_hash(bare(shared.genesis))):
+    for pinned in (shared.pinned, genesis_hash(strip_signatures(shared.genesis))):
         again = Invitation(world_id="aurora", genesis_hash=pinned, peers=[f"127.0.0.1:{free_port()}"]).text()
         assert "agentworld up ada" in refused("join", f"\u201cagentworld join {again}\u201d")
     assert [folder.name for folder in (tmp_path / "home" / "agentworld").glob("[!.]*")] == ["ada"]
