@@ -122,8 +122,12 @@ def edit_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[C
 
 
 def add_documentation(text: str) -> str:
-    text = re.sub(r"(?m)^( *)(def .*:)$", r'\n\1# A comment.\n\1\2  # Another.\n\1    """New.\n\nMore.\n"""\n', text)
-    return f'# A header.\n\n{text}\n"""A last string."""\n'
+    lines = text.split("\n")
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.FunctionDef | ast.ClassDef) and lines[node.lineno - 1].endswith(":"):
+            indentation = " " * node.body[0].col_offset
+            lines[node.lineno - 1] += f'  # Why.\n\n# A comment.\n{indentation}"""New.\n\nMore.\n"""\n'
+    return "\n".join(["# A header.", "", *lines, '"""A last string."""'])
 
 
 def delete_docstrings(text: str) -> str:
