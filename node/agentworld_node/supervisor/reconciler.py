@@ -6,7 +6,6 @@ that matters: a supervisor that is killed anywhere continues with its next first
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 import shlex
 from collections.abc import Collection, Mapping, Sequence
@@ -36,7 +35,7 @@ from agentworld_core.manifests.resources import MembershipKey, World
 from agentworld_core.membership.directory import find_member
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.membership.rotation import RotationProgress
-from agentworld_core.messages import Genesis, GenesisModule, KeyEntry
+from agentworld_core.messages import Directory, Genesis, GenesisModule, KeyEntry
 from agentworld_core.planning.rollout import wait_for_others
 from agentworld_core.planning.topology import NodePlan, Topology
 from agentworld_core.signing import Ed25519Signer
@@ -50,15 +49,15 @@ log = logging.getLogger(__name__)
 NOTE_AGAIN_MS = 60_000
 """How old the note of the height that the world has reached may be while it makes blocks."""
 
+Fault = tuple[str, str]
+"""The reason and message of a Degraded condition that only the supervisor can detect, such as a crashing process."""
+
 
 @dataclass(frozen=True, kw_only=True)
-class Pass(ObservedWorld):
-    """What one pass knows at its end: besides the situation, the files and processes of the world."""
+class ObservedLocalWorld(ObservedWorld):
+    """The observed state of a world on this machine, with health messages that refer to its directory."""
 
     folder: Path
-    acted: bool = False
-    faults: tuple[tuple[str, str], ...] = ()
-    """Reason and message of what is wrong and only this machine can see."""
 
     def how_to_sign(self, draft: Draft) -> str:
         file = shlex.quote(str(self.folder / UNSIGNED / draft.file_name))
@@ -78,6 +77,17 @@ class Pass(ObservedWorld):
         data = shlex.quote(str(self.folder))
         says = f"stop the world and put a copy of {data}/nodes/NODE/data back"
         return f"{says}; the other nodes take the blocks from there"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReconcileResult:
+    """The result of one reconcile, from which the status of the world is built."""
+
+    observed: ObservedLocalWorld
+    """The world after the membership step, and before any process was started or stopped."""
+    faults: tuple[Fault, ...]
+    acted: bool
+    """Whether the reconcile changed processes or members, or postponed a restart, so another should follow soon."""
 
 
 class WorldDriver:
@@ -125,49 +135,83 @@ class WorldDriver:
         self._genesis_hash = genesis_hash(genesis)
         return genesis
 
-    async def run_once(self) -> Pass:
-        """Looks, decides and acts once."""
+    async def run_once(self) -> ReconcileResult:
+        """Bring the world one step closer to its manifests, and return the input of its status."""
+        # 1. Plan the nodes, and create their missing keys and network identities.
         topology = self.declared.topology(self._fleet.validators)
+        spec = topology.world.spec
         self._make_material(topology)
-        await self._poller.poll(self._fleet.configs)
-        seen, spec = self._look(topology), topology.world.spec
-        home = MachineHome(self._home, self._poller, topology)
-        acting = not spec.paused and not spec.hibernated
-        self._membership = await reconcile_membership(home, seen, acting=acting, before=self._membership)
-        answers = seen.statuses.values()
-        compared = max(answers, key=lambda status: status.reconciliation.compared_ms, default=None)
-        gateways = [seen.statuses.get(node.name) for node in topology.followers("gateway")]
-        found = Pass(
-            **vars(seen),
-            membership=self._membership,
-            genesis_hash=self._genesis_hash,
-            unsigned=self._membership.unsigned,
-            followers=tuple(node.name for node in topology.nodes if node.kind != "validator"),
-            serves_clients=any(status is not None and status.in_sync for status in gateways),
-            comparer=compared.node_id if compared else "",
-            double_votes=[(item.validator_id, item.key_id) for status in answers for item in status.evidence],
-            missing_secrets=tuple(self._home.missing_secrets(spec.revocation.delivery.secrets)),
-            dead_letters={name: (item.alerts.dead, item.alerts.pending) for name, item in seen.statuses.items()},
-            reached=self._reached(topology.world, answers),
-            restarting=[node.name for node in topology.members if self._fleet.is_restarting(node.node_id)],
-            folder=self._home.folder,
-            startups={
-                node.name: round_progress(self._poller.startups[node.node_id].description)
-                for node in topology.nodes
-                if node.node_id in self._poller.startups
-            },
-            faults=tuple(
-                (reasons.FOREIGN_OBJECT, f"{item.node_id} runs another world: its genesis is {item.genesis_hash}")
-                for item in self._poller.reachable()
-                if item.genesis_hash not in ("", self._genesis_hash)
-            ),
-        )
-        return dataclasses.replace(found, acted=await self._run_nodes(found) or self._membership.moved)
 
-    def _reached(self, world: World, answers: Collection[NodeStatus]) -> int:
+        # 2. Poll the nodes once. All later steps use this observation.
+        await self._poller.poll(self._fleet.configs)
+        observation = self._look(topology)
+
+        # 3. Advance key rotations, revocations and membership changes. This comes before the processes, because a
+        # validator must leave the membership directory before it is stopped.
+        backend = MachineHome(self._home, self._poller, topology)
+        acting = not spec.paused and not spec.hibernated
+        membership = await reconcile_membership(backend, observation, acting=acting, before=self._membership)
+        self._membership = membership
+
+        # 4. Read the remaining inputs of the status, record the height, and assemble the observed state.
+        missing_secrets = tuple(self._home.missing_secrets(spec.revocation.delivery.secrets))
+        reached = self._reached(topology.world, observation.statuses.values(), membership.directory)
+        observed = self._assemble(observation, membership, missing_secrets=missing_secrets, reached=reached)
+        faults = self._foreign_node_faults()
+
+        # 5. Write the configurations and the key backup, and start, stop and restart the processes.
+        has_process_changes = await self._run_nodes(observed)
+        return ReconcileResult(observed=observed, faults=faults, acted=has_process_changes or membership.moved)
+
+    def _assemble(
+        self, observation: Observation, membership: MembershipResult, *, missing_secrets: tuple[str, ...], reached: int
+    ) -> ObservedLocalWorld:
+        """Combine the observation and the results of the steps into the input of the health checks."""
+        topology, statuses = observation.topology, observation.statuses
+        comparer = max(statuses.values(), key=lambda status: status.reconciliation.compared_ms, default=None)
+        gateway_statuses = [statuses.get(node.name) for node in topology.followers("gateway")]
+        startups = self._poller.startups
+        return ObservedLocalWorld(
+            topology=topology,
+            now_ms=observation.now_ms,
+            folder=self._home.folder,
+            # Genesis, keys and members
+            genesis=observation.genesis,
+            genesis_hash=self._genesis_hash,
+            peer_ids=observation.peer_ids,
+            members_known_at=observation.members_known_at,
+            membership=membership,
+            unsigned=membership.unsigned,
+            comparer=comparer.node_id if comparer else "",
+            double_votes=[(item.validator_id, item.key_id) for status in statuses.values() for item in status.evidence],
+            # Nodes and blocks
+            statuses=statuses,
+            reached=reached,
+            followers=tuple(node.name for node in topology.nodes if node.kind != "validator"),
+            serves_clients=any(status is not None and status.in_sync for status in gateway_statuses),
+            restarting=[node.name for node in topology.members if self._fleet.is_restarting(node.node_id)],
+            startups={
+                node.name: round_progress(startups[node.node_id].description)
+                for node in topology.nodes
+                if node.node_id in startups
+            },
+            # Alerts
+            missing_secrets=missing_secrets,
+            dead_letters={name: (status.alerts.dead, status.alerts.pending) for name, status in statuses.items()},
+        )
+
+    def _foreign_node_faults(self) -> tuple[Fault, ...]:
+        """Return a fault for each polled node that reports the genesis of another world."""
+        return tuple(
+            (reasons.FOREIGN_OBJECT, f"{status.node_id} runs another world: its genesis is {status.genesis_hash}")
+            for status in self._poller.reachable()
+            if status.genesis_hash not in ("", self._genesis_hash)
+        )
+
+    def _reached(self, world: World, answers: Collection[NodeStatus], directory: Directory | None) -> int:
         """Returns a height that the world is known to have had, unless a person lets it go on from an older one."""
         noted = self._home.reached()
-        known = max(noted, reached_height(answers, self._membership.directory))
+        known = max(noted, reached_height(answers, directory))
         self._reached_last = height_to_have(known, answers, world.metadata.annotations)
         # Not each height, which would write to the disk again and again.
         if not noted <= self._reached_last < 2 * noted or monotonic_ms() - self._noted_ms > NOTE_AGAIN_MS:
@@ -180,10 +224,19 @@ class WorldDriver:
             self._home.save_reached(self._reached_last)
         self._noted_ms = monotonic_ms()
 
-    def unsigned(self, draft: Draft) -> Pass:
+    def unsigned(self, draft: Draft) -> ObservedLocalWorld:
         """Returns what is known of a world that begins when a document has been signed."""
         seen = self._look(self.declared.topology(self._fleet.validators))
-        return Pass(**vars(seen), unsigned=(draft,), folder=self._home.folder)
+        return ObservedLocalWorld(
+            topology=seen.topology,
+            now_ms=seen.now_ms,
+            folder=self._home.folder,
+            genesis=seen.genesis,
+            peer_ids=seen.peer_ids,
+            members_known_at=seen.members_known_at,
+            unsigned=(draft,),
+            statuses=seen.statuses,
+        )
 
     def _make_material(self, topology: Topology) -> None:
         """Makes the first keys, identities and key folders."""
@@ -232,7 +285,7 @@ class WorldDriver:
             members_known_at=height_to_have(known_at, found.values(), topology.world.metadata.annotations),
         )
 
-    async def _run_nodes(self, seen: Pass) -> bool:
+    async def _run_nodes(self, seen: ObservedLocalWorld) -> bool:
         topology = seen.topology
         staying = [node for node in topology.nodes if not has_left(node, seen)]
         left = [node for node in topology.nodes if node not in staying]
@@ -254,7 +307,7 @@ class WorldDriver:
         return await self._fleet.run(wanted, may_restart=all(node.node_id in in_sync for node in wanted), needed=needed)
 
 
-def has_left(node: NodePlan, seen: Pass) -> bool:
+def has_left(node: NodePlan, seen: ObservedLocalWorld) -> bool:
     """True when a node that should leave is no member any more, neither now nor in the epoch that is on its way."""
     current, pending = seen.membership.in_force, seen.membership.pending
     if not node.leaving or current is None:

@@ -18,7 +18,7 @@ from agentworld_core.membership.rotation import Done, Rotation, Wait, is_idle
 from agentworld_core.planning.topology import NodePlan
 from agentworld_node.supervisor.fleet import Fleet
 from agentworld_node.supervisor.processes import LOOPBACK
-from agentworld_node.supervisor.reconciler import Pass, has_left
+from agentworld_node.supervisor.reconciler import Fault, ObservedLocalWorld, ReconcileResult, has_left
 from agentworld_node.supervisor.status import MembershipKeyState, MemberState, NodeState, RevocationState, WorldState
 from agentworld_node.supervisor.status_poller import StatusPoller
 
@@ -39,12 +39,15 @@ _WARNINGS = (
 )
 
 
-def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldState) -> WorldState:
+def summarize(
+    result: ReconcileResult, fleet: Fleet, poller: StatusPoller, *, base: WorldState, other_faults: Sequence[Fault] = ()
+) -> WorldState:
     """Returns the state of the world after a pass; ``base`` is the one before it."""
+    seen = result.observed
     spec, directory, pending = seen.topology.world.spec, seen.directory, seen.membership.pending
     nodes = tuple(_node(node, seen, fleet, poller) for node in seen.topology.nodes)
     stuck = [(reasons.NODE_CRASHING, f"{node.node_id} {node.message}") for node in nodes if node.stuck]
-    state = with_findings(base, dataclasses.replace(seen, faults=(*seen.faults, *stuck)))
+    state = with_findings(base, seen, faults=(*result.faults, *other_faults, *stuck))
     newest = max(seen.statuses.values(), key=lambda status: status.head.height, default=NodeStatus())
     revocations = tuple(_revocations(seen))
     storage = seen.storage
@@ -76,33 +79,33 @@ def summarize(seen: Pass, fleet: Fleet, poller: StatusPoller, *, base: WorldStat
         keys=tuple(_key(name, rotation, seen) for name, rotation in plan.rotations.items()) if plan else base.keys,
         revocations=revocations,
         notes=(*state.notes, *_waits(seen), *rolls, *_not_backed_up(storage)),
-        settled=_is_settled(seen, nodes, revocations) and not state.problems and not rolls,
+        settled=_is_settled(result, nodes, revocations) and not state.problems and not rolls,
         stalled=progress is not None and progress.stalled,
         progress="" if progress is None else progress.message,
         storage=storage,
     )
 
 
-def with_findings(base: WorldState, seen: Pass) -> WorldState:
+def with_findings(base: WorldState, seen: ObservedLocalWorld, *, faults: Sequence[Fault] = ()) -> WorldState:
     """Returns a state with what is wrong with the world or under way, as conditions and in words."""
     before = {row["type"]: row for row in base.conditions}
-    found = evaluate_health(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in seen.faults])
+    found = evaluate_health(seen, before, found=[true(reasons.DEGRADED, *fault) for fault in faults])
     deadlines = check_deadlines(seen, found, base.waits)
     found += deadlines.overdue
-    faults = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
-    told = [*_ELSEWHERE, *(item.reason for item in faults)]
+    problems = [item for item in found if item.type == reasons.DEGRADED and item.reason not in _WARNINGS]
+    told = [*_ELSEWHERE, *(item.reason for item in problems)]
     if any(item.reason == reasons.QUORUM_LOST for item in found):
         told += [NO_QUORUM, reasons.OTHERS_AWAY]  # they name the same validators again
     return dataclasses.replace(
         base,
         conditions=tuple(serialize_conditions(merge_findings(found), before, now_ms=seen.now_ms)),
         waits=deadlines.waits,
-        problems=tuple(f"{item.reason}: {item.message}" for item in faults),
+        problems=tuple(f"{item.reason}: {item.message}" for item in problems),
         notes=tuple(dict.fromkeys(f"{item.reason}: {item.message}" for item in found if item.reason not in told)),
     )
 
 
-def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> NodeState:
+def _node(node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, poller: StatusPoller) -> NodeState:
     report = poller.reports.get(node.node_id) or NodeStatus(node_id=node.node_id)
     process = fleet.process(node.node_id)
     config = next((config for config in fleet.configs if config.node_id == node.node_id), None)
@@ -127,7 +130,7 @@ def _node(node: NodePlan, seen: Pass, fleet: Fleet, poller: StatusPoller) -> Nod
     )
 
 
-def _others(seen: Pass) -> Iterator[MemberState]:
+def _others(seen: ObservedLocalWorld) -> Iterator[MemberState]:
     phases = dict.fromkeys(seen.available, "Waiting") | dict.fromkeys(seen.present, "Voting")
     for member in seen.directory.members if seen.directory else ():
         views = [one for status in seen.statuses.values() for one in status.members if one.node_id == member.member_id]
@@ -143,7 +146,9 @@ def _others(seen: Pass) -> Iterator[MemberState]:
             )
 
 
-def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, startup: Startup | None) -> tuple[str, str]:
+def _phase(
+    node: NodePlan, seen: ObservedLocalWorld, fleet: Fleet, report: NodeStatus, *, startup: Startup | None
+) -> tuple[str, str]:
     process = fleet.process(node.node_id)
     if seen.is_suspended(node):
         return "Stopped" if seen.topology.world.spec.hibernated else "Suspended", ""
@@ -163,7 +168,7 @@ def _phase(node: NodePlan, seen: Pass, fleet: Fleet, report: NodeStatus, *, star
     return ("Serving", "") if report.in_sync else ("Syncing", report.sync_reason)
 
 
-def _validator_phase(node: NodePlan, seen: Pass, report: NodeStatus) -> tuple[str, str]:
+def _validator_phase(node: NodePlan, seen: ObservedLocalWorld, report: NodeStatus) -> tuple[str, str]:
     if not seen.is_member(node):
         return "Syncing", "votes when it is admitted" if seen.topology.party else "joins when it has caught up"
     if report.voting and report.in_sync:
@@ -175,7 +180,7 @@ def _validator_phase(node: NodePlan, seen: Pass, report: NodeStatus) -> tuple[st
     return "Lagging", report.sync_reason or "; ".join(report.key_problems) or "it has no key that counts"
 
 
-def _key(name: str, rotation: Rotation, seen: Pass) -> MembershipKeyState:
+def _key(name: str, rotation: Rotation, seen: ObservedLocalWorld) -> MembershipKeyState:
     key = seen.topology.key(name)
     active = next((item.key_id for item, state in rotation.keys if state.value == "Active"), "")
     return MembershipKeyState(
@@ -191,7 +196,7 @@ def _key(name: str, rotation: Rotation, seen: Pass) -> MembershipKeyState:
     )
 
 
-def _revocations(seen: Pass) -> Iterator[RevocationState]:
+def _revocations(seen: ObservedLocalWorld) -> Iterator[RevocationState]:
     ids = {node.name: node.node_id for node in seen.topology.nodes}
     for key_id, statement in seen.membership.statements.items():
         pending = tuple(ids.get(name, name) for name in seen.unconfirmed(key_id))
@@ -199,7 +204,7 @@ def _revocations(seen: Pass) -> Iterator[RevocationState]:
         yield RevocationState(key_id, statement.reason, applied_by=confirmed, pending_nodes=pending)
 
 
-def _waits(seen: Pass) -> Iterator[str]:
+def _waits(seen: ObservedLocalWorld) -> Iterator[str]:
     """Yields what single keys and disks wait for; without numbers, which change all the time."""
     for name, rotation in seen.membership.plan.rotations.items() if seen.membership.plan else ():
         if isinstance(rotation.step, Wait) and rotation.step.reason not in ("NotAMember", "AnotherChangePending"):
@@ -219,12 +224,13 @@ def _wait_text(wait: Wait) -> str:
     return wait.message(until="" if wait.until_ms is None else format_utc(wait.until_ms))
 
 
-def _is_settled(seen: Pass, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:
+def _is_settled(result: ReconcileResult, nodes: Sequence[NodeState], revocations: Sequence[RevocationState]) -> bool:
     """True when nothing is to be done or waited for but time."""
+    seen = result.observed
     if seen.topology.world.spec.paused or seen.topology.world.spec.hibernated:
         return all(node.phase in _AT_REST for node in nodes)
     plan, pending = seen.membership.plan, seen.membership.pending
-    if plan is None or seen.acted or pending is not None or not isinstance(plan.members, Done):
+    if plan is None or result.acted or pending is not None or not isinstance(plan.members, Done):
         return False
     if any(revocation.pending_nodes for revocation in revocations):
         return False

@@ -354,9 +354,8 @@ class Supervisor:
         try:
             await fleet.bound_logs()
             bound_log(self._home.folder / OUT)
-            seen = await driver.run_once()
+            result = await driver.run_once()
             copies = tuple((reasons.WORLD_COPIED, says) for says in await self._copies())
-            seen = dataclasses.replace(seen, faults=(*seen.faults, *copies))
         except Exception as error:
             said = as_agentworld_error(error, "looking after the world", path=self._home.folder)
             fault = true(reasons.DEGRADED, reasons.SUPERVISOR_FAILED, f"the supervisor cannot go on: {said}")
@@ -368,13 +367,14 @@ class Supervisor:
             conditions = tuple((before | {row["type"]: row for row in changed}).values())
             self.state = dataclasses.replace(self.state, problems=problems, conditions=conditions, settled=False)
             return False
-        self._directory = seen.membership.directory or self._directory
-        self._unknown_key_ids = seen.membership.revocations.unknown
-        self.state = summarize(seen, fleet, self._poller, base=self.state)
+        membership = result.observed.membership
+        self._directory = membership.directory or self._directory
+        self._unknown_key_ids = membership.revocations.unknown
+        self.state = summarize(result, fleet, self._poller, base=self.state, other_faults=copies)
         if driver.declared is not self._declared:
             # Manifests came during the pass, which does not know them.
             self.state = dataclasses.replace(self.state, settled=False)
-        return seen.acted or not self.state.settled
+        return result.acted or not self.state.settled
 
     async def _copies(self) -> list[str]:
         """Returns a sentence for each copy of this world that runs beside it; looks for them now and then."""

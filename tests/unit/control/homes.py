@@ -216,7 +216,7 @@ class OnOneMachine(Home):
 
     async def once(self) -> None:
         self.now_ms += 1_000
-        self.seen = (await self._machine.driver.run_once()).membership
+        self.seen = (await self._machine.driver.run_once()).observed.membership
 
 
 class OnKubernetes(Home):

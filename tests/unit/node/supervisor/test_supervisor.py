@@ -6,7 +6,7 @@ import pytest
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.supervisor.manifests import RefusedManifests, parse_documents
-from agentworld_node.supervisor.reconciler import Pass
+from agentworld_node.supervisor.reconciler import ReconcileResult
 from agentworld_node.supervisor.supervisor import Supervisor
 from tests.unit.control.parties import Shared, party
 from tests.unit.node.supervisor.fakes import OneMachine, declared, key, world
@@ -24,7 +24,7 @@ async def test_manifests_that_come_during_a_pass_are_not_taken_for_done_at_its_e
 
     run_once = machine.driver.run_once
 
-    async def interrupted() -> Pass:
+    async def interrupted() -> ReconcileResult:
         seen = await run_once()
         supervisor.apply(parse_documents([("more.yaml", world(2))]).given)
         return seen
