@@ -454,8 +454,9 @@ def _rewrite_starred(edits: _Edits, node: ast.List | ast.Tuple | ast.Set) -> Non
     stars = [element for element in node.elts if isinstance(element, ast.Starred)]
     if not stars or isinstance(getattr(node, "ctx", None), ast.Store):
         return
-    edits.insert(edits.start(node), b"_spread((")
-    edits.insert_closing(edits.end(node), b"))")
+    # The outer parentheses separate the name from a keyword. Otherwise ``return[*a]`` would become ``return_spread``.
+    edits.insert(edits.start(node), b"(_spread((")
+    edits.insert_closing(edits.end(node), b")))")
     for star in stars:
         edits.insert(edits.start(star), b"_Star(", replaces=1)
         edits.insert_closing(edits.end(star), b")")
@@ -550,8 +551,8 @@ def adapt(text: bytes, tree: ast.Module, owner: str = "") -> bytes:
             module_offset = edits.find_after(edits.start(node), node.module.encode())
             edits.insert(module_offset, _MODULE_ALIASES[node.module].encode(), replaces=len(node.module))
         elif isinstance(node, ast.Dict) and None in node.keys:
-            edits.insert(edits.start(node), b"_merge(")
-            edits.insert_closing(edits.end(node), b")")
+            edits.insert(edits.start(node), b"(_merge(")
+            edits.insert_closing(edits.end(node), b"))")
             for key, value in zip(node.keys, node.values, strict=True):
                 if key is None:
                     edits.insert(edits.find_before(edits.start(value), b"**"), b"_Rest():", replaces=2)
