@@ -177,8 +177,8 @@ def default_manifest_files() -> list[Path]:
 
 
 def _refuse_node_data(directory: Path) -> None:
-    """Raise InvalidField if ``directory`` has a format 1 block log, and so belongs to one node instead of a world."""
-    if (directory / "log").is_dir():
+    """Raise InvalidField if ``directory`` is the data directory of one node, in either format, instead of a world."""
+    if (directory / "world.sqlite").exists() or (directory / "log").is_dir():
         raise InvalidField(
             "holds the blocks of a world, and not the keys that could add one",
             field="--data",

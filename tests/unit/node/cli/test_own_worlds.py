@@ -220,8 +220,10 @@ class TestChoosing:
         Path("world.yaml").rename(second / "world.yaml")
         assert conflicting_project(choose_world(None, [second], None)) == str(Path.cwd())
 
-    def test_the_data_of_a_node_is_no_world(self, base: Path, tmp_path: Path) -> None:
-        (tmp_path / "restored" / "log").mkdir(parents=True)
+    @pytest.mark.parametrize("block_file", ["log/0.wal", "world.sqlite"])
+    def test_the_data_of_a_node_is_no_world(self, base: Path, tmp_path: Path, block_file: str) -> None:
+        (tmp_path / "restored" / block_file).parent.mkdir(parents=True)
+        (tmp_path / "restored" / block_file).touch()
         with pytest.raises(AgentWorldError, match="look at it: `agentworld verify "):
             choose_world(None, [], tmp_path / "restored")
 
