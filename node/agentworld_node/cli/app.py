@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 from collections.abc import Callable
 from enum import Enum
 from importlib import import_module
@@ -256,9 +255,4 @@ def _exit_code(error: AgentWorldError) -> int:
 
 def main(program: typer.Typer | None = None) -> None:
     """Run ``program`` (default: ``agentworld``) with the arguments of this process."""
-    if sys.argv[1:] == ["version"]:
-        # Fast path: typer would take longer to parse the command line than the command takes to run.
-        number = checked_version()
-        guarded(lambda: print_version(number))
-    else:
-        guarded(program or app)
+    guarded(program or app)

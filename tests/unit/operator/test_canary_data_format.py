@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import pytest
 
 from agentworld_core.canary import REQUIRED_FORMAT_VARIABLE
 from agentworld_core.errors import NewerFormat
+from agentworld_node.cli import main
 from agentworld_node.cli.commands.version import version
 from agentworld_node.storage.world_file import FORMAT
 from tests.unit.operator.harness import running
@@ -48,3 +50,15 @@ async def test_the_canary_checks_the_data_format_of_the_running_validator(
     if not is_replaced:
         assert f"has format {FORMAT + 1}" in harness.message("World", "aurora", "Progressing")
         assert harness.condition("World", "aurora", "Ready")[0] == "True"
+
+
+def test_the_canary_command_reports_a_newer_format_without_a_traceback(monkeypatch, capsys) -> None:
+    monkeypatch.setenv(REQUIRED_FORMAT_VARIABLE, str(FORMAT + 1))
+    monkeypatch.setattr("sys.argv", ["agentworld", "version"])
+    monkeypatch.setattr("os._exit", sys.exit)  # Once obstore has been imported, the command would end this process.
+    with pytest.raises(SystemExit) as ended:
+        main()
+    error = capsys.readouterr().err
+    assert ended.value.code
+    assert f"has format {FORMAT + 1}" in error
+    assert "unexpected" not in error
